@@ -103,6 +103,7 @@ impl Call {
         Ok(Put {
             key: Key::parse(key)?,
             user: self.key.user,
+            version: self.gateway.new_id(),
             if_match: condition("if-match")?,
             if_none_match: condition("if-none-match")?,
         })

@@ -57,6 +57,8 @@ pub fn no_key() -> Error {
 pub struct Put<'a> {
     pub key: Key<'a>,
     pub user: Identity,
+    /// The ID of the new version, if the bucket has versions.
+    pub version: String,
     pub if_match: Option<ETagCondition>,
     pub if_none_match: Option<ETagCondition>,
 }
@@ -326,7 +328,7 @@ impl Bucket {
         }
         let now = self.gateway.now_ns();
         (record.of, record.version) =
-            (Some((size, now)), (versioning == Versioning::Enabled).then(|| self.gateway.new_id()));
+            (Some((size, now)), (versioning == Versioning::Enabled).then(|| put.version.clone()));
         let mut new = folder.new_entry(Kind::File, put.user, record)?;
         new.modified = Some(Timestamp::from_nanoseconds(now));
         if let Some(Object { inode, .. }) = &current {

@@ -81,7 +81,7 @@ impl Bucket {
                 of: Some((object.inode.size, object.inode.modified)),
                 file: Some((object.inode.number(), object.inode.content_version())),
                 copied: Some(self.gateway.now()),
-                version: (versioning == Versioning::Enabled).then(|| self.gateway.new_id()),
+                version: (versioning == Versioning::Enabled).then(|| put.version.clone()),
                 upload: None,
                 headers,
                 metadata,
