@@ -57,6 +57,7 @@ def test_a_key_may_do_what_the_lists_allow_its_user(gateway, bucket):
     change("daos", "container", "set-prop", "tank", bucket.name, "--properties", "s3:off")
     with refused("NoSuchBucket", "s3:on"):
         shared.get("file")
+    gateway.system.run("daos", "container", "update-acl", "--entry", "A:G:GROUP@:rwt", "tank", bucket.name)
     gateway.system.run("dmg", "container", "set-owner", "--user", "nobody", "tank", bucket.name)
     assert (
         "permission A"

@@ -244,11 +244,13 @@ def fill(bucket):
 @pytest.mark.parametrize("targets", [3])
 def test_a_full_pool_takes_delete_markers(small_pool):
     engine, bucket = small_pool
-    keys = [long_key() for _ in range(6)]
+    keys = [long_key() for _ in range(12)]
     versions = [bucket.put(key)["VersionId"] for key in keys]
-    fill(bucket)
     with Gateway(engine) as other:
-        assert all(Bucket(other.s3, bucket.name).delete_object(key)["DeleteMarker"] for key in keys)
+        for key in keys:
+            # Room comes back as history ages.
+            fill(bucket)
+            assert Bucket(other.s3, bucket.name).delete_object(key)["DeleteMarker"]
     for key, version in zip(keys, versions, strict=True):
         with refused("NoSuchKey"):
             bucket.get(key)
