@@ -163,7 +163,7 @@ async fn set_quota(env: &SimEnv, door: &Door, is_hard: bool, bytes: u64) -> Resu
         if is_hard {
             let change =
                 QuotaChange { bytes: Some(QuotaLimit::AtMost(bytes)), force: true, ..QuotaChange::default() };
-            let owner = SubjectName::Subject(QuotaSubject::User(0));
+            let owner = SubjectName::Subject(QuotaSubject::DefaultUser);
             return service.quota_set(name("tank"), owner, change).await.map(drop);
         }
         let pool = service.pool_connect(name("tank"), Capabilities::ALL).await?;
