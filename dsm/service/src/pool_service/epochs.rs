@@ -122,11 +122,6 @@ impl<E: Env> PoolService<E> {
                 let epoch = ask.body::<EpochRequest>()?.epoch;
                 let end = ask.responder.deadline().min(self.env.clock().now() + WAIT_MAX);
                 // The caller's next change must get a later epoch, also from an engine whose clock is behind.
-                let end = if self.env.has_defect(crate::rogue_canaries::ENDLESS_WAIT) {
-                    daos_xstream::Time::NEVER
-                } else {
-                    end
-                };
                 let spread_ms = if self.reach.is_wide() { SPREAD_MS } else { 0 };
                 let over_ms = (epoch.0 / TICK_MS * TICK_MS).saturating_add(TICK_MS + spread_ms);
                 loop {
@@ -136,6 +131,9 @@ impl<E: Env> PoolService<E> {
                         return Ok(());
                     }
                     if now >= end || !ask.responder.is_wanted() {
+                        if self.env.has_defect(crate::rogue_canaries::ENDLESS_WAIT) {
+                            std::future::pending::<()>().await;
+                        }
                         return Err(Status::TIMED_OUT.into());
                     }
                     // The clock may be set ahead meanwhile, so no sleep is longer than a tick.

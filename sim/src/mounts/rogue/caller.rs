@@ -13,9 +13,9 @@ use daos_dsm::{
     rpc::{
         container,
         control::{
-            ContainerCreate, ContainerKind, ContainerList, ContainerListRequest, ContainerOpen,
-            ContainerOpened, ContainerProperties, EpochRequest, Name, PoolConnect, PoolConnected, decode,
-            encode,
+            AttributesGet, ContainerCreate, ContainerKind, ContainerList, ContainerListRequest,
+            ContainerOpen, ContainerOpened, ContainerProperties, EpochRequest, Name, PoolConnect,
+            PoolConnected, decode, encode,
         },
         module,
         object::{EnumerateKind, Enumerated, parse_enumerated},
@@ -221,12 +221,15 @@ impl Rogue {
         let list: ContainerList = list.and_then(|list| decode(&list).ok()).unwrap_or_default();
         memory.containers.take();
         for entry in list.containers {
-            let Some(label) = entry.label else { continue };
             memory.containers.add(entry.uuid);
+            let Some(label) = entry.label else { continue };
             memory.labels.add(label.to_string());
             let read = ContainerOpen { capabilities: Capabilities::READ, ..open(entry.uuid) };
-            if label.as_str().starts_with("home") {
-                self.ask((module::CONTAINER, container::OPEN_LEVELLED), memory.new_uuid(), &read).await;
+            let (handle, all) = (memory.new_uuid(), AttributesGet { names: Vec::new(), after: None });
+            if label.as_str().starts_with("home")
+                && self.ask((module::CONTAINER, container::OPEN_LEVELLED), handle, &read).await.is_some()
+            {
+                self.ask((module::CONTAINER, container::ATTRIBUTES_GET), handle, &all).await;
             }
         }
         own.into_iter().chain([copy]).for_each(|uuid| memory.containers.add(uuid));
@@ -240,7 +243,8 @@ impl Rogue {
             let weight = match (procedure.module, procedure.number) {
                 _ if procedure.best != Status::OK => 1,
                 (module::POOL, pool::DISCONNECT)
-                | (module::CONTAINER, container::CLOSE | container::DESTROY) => 1,
+                | (module::CONTAINER, container::CLOSE | container::CLOSE_OTHERS) => 1,
+                _ if procedure.through == Through::Transactional => 8,
                 (
                     module::OBJECT,
                     object_procedure::UPDATE | object_procedure::TRANSACT | object_procedure::GATE,
@@ -258,14 +262,20 @@ impl Rogue {
         let (memory, (peer, mut call, ordinal)) =
             (self.memory(), self.aim(procedure.module, procedure.number).await?);
         memory.now.set(self.env.clock().wall().0 / 1_000_000);
-        let opened = memory.recall(&memory.handles);
+        let fits = |opened: &Opened| {
+            procedure.through != if opened.is_timed { Through::Transactional } else { Through::Timed }
+        };
+        let opened = (0..8).filter_map(|_| memory.recall(&memory.handles)).find(fits);
         call.handle = match procedure.through {
             _ if memory.one_in(16) => memory.uuid(""),
             Through::Nothing => Uuid::nil(),
             Through::NewHandle => memory.new_uuid(),
             Through::Pool => memory.uuid("pool_handle"),
-            Through::Container => opened.map_or(Uuid::nil(), |opened| opened.handle),
+            Through::Container | Through::Timed | Through::Transactional => {
+                opened.map_or(Uuid::nil(), |opened| opened.handle)
+            }
         };
+        memory.named.set(call.handle);
         let mut draft = Draft {
             memory,
             endpoint: &self.endpoint,

@@ -53,6 +53,8 @@ pub(super) struct Opened {
 pub(super) struct Memory {
     dice: SplitMix64,
     pub(super) pool: Cell<Uuid>,
+    /// The handle in the header of the request that is being made up.
+    pub(super) named: Cell<Uuid>,
     /// The present epoch of timed containers, roughly.
     pub(super) now: Cell<u64>,
     /// What the lease service last called itself.
@@ -73,6 +75,7 @@ impl Memory {
         Self {
             dice: SplitMix64::new(seed),
             pool: Cell::default(),
+            named: Cell::default(),
             now: Cell::new(0),
             opening: Cell::new(0),
             pool_handles: Seen::default(),
@@ -125,6 +128,8 @@ impl Memory {
         match (field, self.below(10)) {
             ("request", 0..9) => self.random(),
             ("session", 0..8) => 1,
+            ("epochs", 0..6) => self.pick(&[0, u64::MAX]),
+            ("commits", 0..6) => self.below(4) as u64,
             ("opening", 0..8) => self.opening.get(),
             ("capabilities", _) => self.pick(&[0, 1, 1, 3, 3, 511, self.random() & 511]),
             ("uid" | "gid" | "principal", 0..7) => {
@@ -158,6 +163,7 @@ impl Memory {
             ("pool", 0..9) => Some(self.pool.get()),
             ("pool_handle", 0..9) => self.recall(&self.pool_handles),
             ("container", 0..9) => self.recall(&self.containers),
+            ("commits", 0..7) => Some(self.named.get()),
             ("handle" | "handles" | "commits" | "beside", 0..9) => handle(),
             ("uuid", 0..8) => None,
             _ => match self.below(8) {

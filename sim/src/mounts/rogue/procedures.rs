@@ -26,6 +26,7 @@ use daos_dsm::{
         redundancy::{PoolPropertiesRequest, RedundantPoolCreate},
         s3::S3Request,
         sizes::{CacheQuery, PoolResize},
+        space::SpaceRequest,
         target::Order,
         users::{UserAdd, UserList, UserRevoke},
         vpools::VpoolQuery,
@@ -48,6 +49,8 @@ pub(super) enum Through {
     NewHandle,
     Pool,
     Container,
+    Timed,
+    Transactional,
 }
 
 pub(super) struct Procedure {
@@ -133,7 +136,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         pool::DISCONNECT => any::<()>,
         pool::QUERY => any::<PoolQuery>,
         pool::QUERY_SPACE => any::<PoolQuery>,
-        pool::SPACE => any::<()>,
+        pool::SPACE => any::<SpaceRequest>,
         pool::LIST_CONTAINERS => any::<ContainerListRequest>,
         pool::ATTRIBUTES_GET => any::<AttributesGet>,
         pool::QUOTAS => any::<Option<QuotaSubject>>,
@@ -166,13 +169,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         container::INFO => any::<()>,
         container::RECOUNT => any::<()>,
         container::QUOTAS => any::<()>,
-        container::CREDIT => any::<CreditRequest>,
         container::EPOCH_QUERY => any::<()>,
-        container::EPOCH_HOLD => any::<EpochRequest>,
-        container::EPOCH_SLIP => any::<EpochRequest>,
-        container::EPOCH_FLUSH => any::<EpochRequest>,
-        container::EPOCH_DISCARD => any::<EpochDiscard>,
-        container::EPOCH_COMMIT => any::<EpochCommit>,
         container::EPOCH_WAIT => any::<EpochRequest>,
         container::SETTLE => any::<Settle>,
         container::CLOCK_LOG => any::<()>,
@@ -189,12 +186,22 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         container::SET_ACL => any::<SetAcl>,
         container::SWAP_ACL => any::<SwapAcl>,
         container::SET_OWNER => any::<SetOwner>,
-        container::LEVEL_MAKE => any::<u8>,
+        container::LEVEL_MAKE => |draft| vec![draft.memory.pick(&[0, 0, 1, 2, u8::MAX])],
         container::COPY_GET => any::<()>,
         container::COPY_GET_WHOLE => any::<()>,
         container::COPY_SET => any::<CopySet>,
         container::FORGET_NOTES => any::<()>,
         container::EXPORT => any::<Option<bool>>,
+    }
+    CONTAINER, Transactional, OK {
+        container::EPOCH_HOLD => any::<EpochRequest>,
+        container::EPOCH_SLIP => any::<EpochRequest>,
+        container::EPOCH_FLUSH => any::<EpochRequest>,
+        container::EPOCH_DISCARD => any::<EpochDiscard>,
+        container::EPOCH_COMMIT => any::<EpochCommit>,
+    }
+    CONTAINER, Timed, OK {
+        container::CREDIT => any::<CreditRequest>,
     }
     OBJECT, Container, OK {
         object::UPDATE => objects::update,
@@ -202,20 +209,22 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         object::PUNCH => objects::punch,
         object::ENUMERATE => objects::enumerate,
         object::QUERY => objects::query,
-        object::TRANSACT => objects::transact,
-        object::BEGIN_USE => objects::uses,
-        object::END_USE => objects::uses,
         object::STAGE => objects::staged,
         object::UPDATE_STAGED => objects::staged,
         object::AWAIT_SEALED => objects::ticket,
-        object::GATE => any::<lease_wire::Request>,
-        object::WATCH => objects::watch,
-        object::CHECK_WATCHES => objects::stamps,
         object::CHANGED_NAMES => any::<NamesRequest>,
         object::DIFFERENCES => any::<DifferencesRequest>,
         object::LIST_PIECE => objects::piece,
         object::LIST_PIECE_BULK => objects::piece_by_bulk,
         object::LONG_READ => objects::long_read,
+    }
+    OBJECT, Timed, OK {
+        object::TRANSACT => objects::transact,
+        object::BEGIN_USE => objects::uses,
+        object::END_USE => objects::uses,
+        object::GATE => any::<lease_wire::Request>,
+        object::WATCH => objects::watch,
+        object::CHECK_WATCHES => objects::stamps,
     }
     ENGINE, Nothing, ACCESS_DENIED {
         engine::procedure::ORDER => any::<Told>,
