@@ -107,6 +107,21 @@ def test_a_user_at_a_quota_can_only_tidy_up(home, folder):
     wait_until("she may write again", lambda: not is_over(home, own, "echo text | cat >new", ALICE))
 
 
+@pytest.mark.parametrize("save", ["cat >notes", "(: >notes; cat >>notes)", "(truncate -s 0 notes; dd of=notes conv=notrunc)"])
+def test_a_user_over_a_limit_can_save_a_shorter_text(home, save):
+    """The truncation succeeded and the write was refused, so the file was left empty."""
+    engine, root = home.engine, home.mount("--multi-user")
+    root.chmod(0o1777)
+    engine.run("daos", "filesystem", "set-quota", root, "--user", ALICE, "--size", "100KiB")
+    home.output(root, "head -c 200000 /dev/zero >notes; touch other", ALICE)
+    account(engine, home.label)
+    wait_until("the mount knows", lambda: is_over(home, root, "truncate -s +1 other", ALICE))
+    home.output(root, f"echo worth keeping | {save}", ALICE)
+    assert (root / "notes").read_text() == "worth keeping\n"
+    home.output(root, "truncate -s 200000 notes", ALICE)
+    assert is_over(home, root, "echo more | cat >>notes", ALICE) and is_over(home, root, "truncate -s +1 notes", ALICE)
+
+
 def test_the_quota_of_a_folder_moves_with_it(home):
     engine, root = home.engine, home.mount()
     home.output(root, "mkdir -p project/deep other; head -c 5000 /dev/zero >project/deep/file; echo text >outside")
@@ -163,11 +178,24 @@ def test_parts_of_uploads_count_for_their_user(gateway, bucket):
     engine.run("daos", "container", "update-acl", "tank", bucket.name, "--entry", "A::nobody@:rwdt")
     bucket = Bucket(client(gateway.url, new_key(engine, "nobody")), bucket.name)
     upload = bucket.create_multipart_upload("parts")["UploadId"]
-    for number, length in [(1, 5 * MIB), (2, 5 * MIB + 1)]:
-        bucket.upload_part("parts", UploadId=upload, PartNumber=number, Body=bytes(length))
-    account(engine, bucket.name)
-    every = quotas(engine.json("daos", "filesystem", "quota", f"daos://tank/{bucket.name}", "--all"))
-    assert every["user", NOBODY]["bytes"] > 10 * MIB
+    place = f"daos://tank/{bucket.name}"
+
+    def use():
+        account(engine, bucket.name)
+        own = quotas(engine.json("daos", "filesystem", "quota", place, "--user", NOBODY))["user", NOBODY]
+        return own["bytes"], own["files"], size(engine, place)[:2]
+
+    def send(number, length, **options):
+        return bucket.upload_part("parts", UploadId=upload, PartNumber=number, Body=bytes(length), **options)["ETag"]
+
+    # Part 2 is too large for its slot, and part 1000 leaves a hole of 5 GiB.
+    etags = {number: send(number, length) for number, length in [(1, 5 * MIB), (2, 5 * MIB + 1), (1000, 7)]}
+    with refused("BadDigest"):
+        send(3, 5000, ChecksumCRC32="AAAAAA==")
+    assert use() == (10 * MIB + 8, 1, (10 * MIB + 8, 1))
+    parts = {"Parts": [{"PartNumber": 1, "ETag": etags[1]}]}
+    bucket.complete_multipart_upload("parts", UploadId=upload, MultipartUpload=parts)
+    wait_until("only the object counts", lambda: use() == (5 * MIB, 1, (5 * MIB, 1)))
 
 
 def test_s3_refuses_a_user_at_a_quota(gateway, bucket):

@@ -23,6 +23,7 @@ pub mod accounting;
 pub mod acl;
 mod attempts;
 mod changes;
+mod content_version;
 mod contents;
 mod directory;
 mod edits;

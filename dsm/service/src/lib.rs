@@ -39,7 +39,10 @@ pub use crate::{
     audit::{Audit, AuditLog, Record as AuditRecord, UNAWAITED_AUDIT},
     engines::Engines,
     mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
-    pool_service::{Limits, MirrorLag, ServiceConfig, SystemConfig, time_of_day::canaries as clock_canaries},
+    pool_service::{
+        Limits, MirrorLag, NO_METADATA_RESERVE, ServiceConfig, SystemConfig,
+        time_of_day::canaries as clock_canaries,
+    },
     rdb::{
         Batch, Rdb, Room, Table,
         group::{
@@ -50,9 +53,9 @@ pub use crate::{
     },
     refusal::{LOST_CELLS, Refusal},
     system::{
-        BELIEVED_ROW, EARLY_DRAIN, LATE_OFFER, OVERWRITTEN_FORK, REUSED_RANK, STOP_GRACE, SystemUsage,
-        ask_for_holders, ask_for_paused_pools, enrol, find_system, report_weaknesses, start, stop,
-        stop_ordered, take_over,
+        BELIEVED_ROW, EARLY_DRAIN, FindingKind, HASTY_VERDICT, LATE_OFFER, OVERWRITTEN_FORK, REUSED_RANK,
+        STOP_GRACE, Survey, SystemUsage, ask_for_holders, ask_for_paused_pools, enrol, find_system,
+        report_weaknesses, start, stop, stop_ordered, take_over,
     },
     target::{
         Access, AgingUsage, Caps, Chore, Failed, Gate, GateHost, GateRecord, Gates, Handle, Hardware, Host,

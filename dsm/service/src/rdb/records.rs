@@ -23,6 +23,7 @@
 //!             q SUBJECT                  the subject and its limits, from feature level 2 on
 //!             o SUBJECT                  the subject and where its overdraft begins, in the same
 //!             w HANDLE                   the credit of a container handle, from feature level 3 on
+//!             g SUBJECT                  a user and her budget of metadata, from feature level 3 on
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```
@@ -336,6 +337,8 @@ pub enum Kind {
     Debt,
     /// The credit of a container handle.
     Credit,
+    /// A user's budget of metadata.
+    Budget,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -362,6 +365,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Quota => b'q',
         Kind::Debt => b'o',
         Kind::Credit => b'w',
+        Kind::Budget => b'g',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }

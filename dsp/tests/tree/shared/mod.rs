@@ -2,6 +2,7 @@
 
 mod attributes;
 mod cluster;
+mod content_versions;
 mod credits;
 mod edits;
 mod full;
