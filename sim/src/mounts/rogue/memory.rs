@@ -128,6 +128,7 @@ impl Memory {
         match (field, self.below(10)) {
             ("request", 0..9) => self.random(),
             ("session", 0..8) => 1,
+            ("subjects", 0..8) => ROGUE.into(),
             ("epochs", 0..6) => self.pick(&[0, u64::MAX]),
             ("commits", 0..6) => self.below(4) as u64,
             ("opening", 0..8) => self.opening.get(),

@@ -22,7 +22,7 @@ use daos_dsm::{
         node::NodeCall,
         object_procedure as object, pool,
         properties::PropertiesRequest,
-        quotas::{QuotaList, QuotaSet, QuotaSubject},
+        quotas::{BudgetQuery, BudgetSet, QuotaList, QuotaSet, QuotaSubject},
         redundancy::{PoolPropertiesRequest, RedundantPoolCreate},
         s3::S3Request,
         sizes::{CacheQuery, PoolResize},
@@ -87,6 +87,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
     MANAGEMENT, Nothing, OK {
         management::POOL_LIST => any::<PoolListRequest>,
         management::POOL_TIERS => any::<PoolLookup>,
+        management::BUDGET_QUERY => any::<BudgetQuery>,
         management::CONTACTS => any::<()>,
     }
     MANAGEMENT, Nothing, NOT_PERMITTED {
@@ -128,6 +129,8 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         management::SET_TIME => any::<SetTime>,
         management::QUOTA_SET => any::<QuotaSet>,
         management::QUOTA_LIST => any::<QuotaList>,
+        management::BUDGET_SET => any::<BudgetSet>,
+        management::S3_USERS => any::<EventsRequest>,
     }
     POOL, NewHandle, OK {
         pool::CONNECT => any::<PoolConnect>,
