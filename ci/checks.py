@@ -228,7 +228,7 @@ def run_all(checks: list[Check]) -> list[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     extent = parser.add_mutually_exclusive_group()
-    extent.add_argument("--quick", action="store_true", help="only the Rust tests")
+    extent.add_argument("--quick", action="store_true", help="only the Rust tests that need no root")
     extent.add_argument("--full", action="store_true", help="also all seeds, and the long checks")
     parser.add_argument("names", nargs="*", help="only the checks whose name contains one of these")
     options = parser.parse_args()
