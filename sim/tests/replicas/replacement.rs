@@ -51,10 +51,11 @@ fn an_engine_that_joins_a_new_leader_late_makes_no_loss() {
         system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
         let returning = (0..system.engines.len()).filter(|rank| ![lost, other].contains(rank));
         returning.for_each(|rank| system.start_again(rank));
-        system.run(Duration::from_secs(8));
+        // After a restart of all, the election waits for the absent voters for a while.
+        system.leader();
         // If this attempt gets an answer, later ones repeat it.
         system.do_task(async move |env, service| {
-            let end = env.clock().now() + Duration::from_secs(4);
+            let end = env.clock().now() + Duration::from_secs(8);
             let _ = daos_xstream::timeout(env.clock(), end, service.members_replace(lost as u32)).await;
         });
         system.start_again(other);
