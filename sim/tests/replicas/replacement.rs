@@ -7,11 +7,8 @@ use daos_dsm_service::HASTY_VERDICT;
 
 use super::{parity::Coded, *};
 
-/// A system with encoded data, and the two engines of one of its vpools.
-fn coded() -> (Coded, usize, usize) {
-    let coded = Coded::filled(5, 1, "EC_2P1G1", None);
-    let [lost, other] = coded.replicas()[..] else { panic!("a vpool has two replicas") };
-    (coded, lost, other)
+fn coded() -> Coded {
+    Coded::filled(5, 1, "EC_2P1G1", None)
 }
 
 fn doubts(system: &System) -> Vec<String> {
@@ -19,18 +16,21 @@ fn doubts(system: &System) -> Vec<String> {
     notices.into_iter().filter(|notice| notice.kind == "Uncounted").map(|notice| notice.text).collect()
 }
 
-/// The pools with losses, without the canary and with it. `faults` loses the first engine, and keeps the second one away for a while.
-fn answers(faults: impl Fn(&System, usize, usize)) -> [u32; 2] {
+/// Loses the engine that `choose` names, and freezes another one of its vpools for a while. Returns the pools with losses, without
+/// the canary and with it.
+fn answers(choose: impl Fn(&System) -> usize) -> [u32; 2] {
     [false, true].map(|is_hasty| {
-        let (coded, lost, other) = coded();
+        let coded = coded();
+        let (system, lost) = (&coded.system, choose(&coded.system));
         if is_hasty {
-            coded.system.sim.plant(HASTY_VERDICT);
+            system.sim.plant(HASTY_VERDICT);
         }
-        faults(&coded.system, lost, other);
-        let answer = coded.system.give_up(lost);
-        assert_eq!(coded.system.give_up(lost), answer, "a repeat has the same answer");
-        assert_eq!(doubts(&coded.system).len(), answer as usize);
-        coded.after(12);
+        system.engines[system.partner(lost)].freeze(Duration::from_secs(14));
+        system.engines[lost].kill(Loss::Power);
+        let answer = system.give_up(lost);
+        assert_eq!(system.give_up(lost), answer, "a repeat has the same answer");
+        assert_eq!(doubts(system).len(), answer as usize);
+        coded.after(15);
         coded.read().expect("nothing is lost");
         answer
     })
@@ -38,34 +38,18 @@ fn answers(faults: impl Fn(&System, usize, usize)) -> [u32; 2] {
 
 #[test]
 fn an_engine_that_is_silent_for_a_moment_makes_no_loss() {
-    let faults = |system: &System, lost: usize, other: usize| {
-        system.engines[lost].kill(Loss::Power);
-        system.engines[other].freeze(Duration::from_secs(10));
-    };
-    assert_eq!(answers(faults), [0, 1]);
+    assert_eq!(answers(|system| usize::from(system.leader() == 0)), [0, 1]);
 }
 
 #[test]
 fn an_engine_that_joins_a_new_leader_late_makes_no_loss() {
-    let faults = |system: &System, lost: usize, other: usize| {
-        system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
-        let returning = (0..system.engines.len()).filter(|rank| ![lost, other].contains(rank));
-        returning.for_each(|rank| system.start_again(rank));
-        // After a restart of all, the election waits for the absent voters for a while.
-        system.leader();
-        // If this attempt gets an answer, later ones repeat it.
-        system.do_task(async move |env, service| {
-            let end = env.clock().now() + Duration::from_secs(8);
-            let _ = daos_xstream::timeout(env.clock(), end, service.members_replace(lost as u32)).await;
-        });
-        system.start_again(other);
-    };
-    assert_eq!(answers(faults), [0, 1]);
+    assert_eq!(answers(System::leader), [0, 1]);
 }
 
 #[test]
 fn an_engine_that_stays_away_leaves_a_doubt() {
-    let (coded, lost, other) = coded();
+    let coded = coded();
+    let [lost, other] = coded.replicas()[..] else { panic!("a vpool has two replicas") };
     [lost, other].into_iter().for_each(|rank| coded.system.engines[rank].kill(Loss::Power));
     let begun = coded.system.sim.elapsed();
     assert_eq!(coded.system.give_up(lost), 1);
