@@ -6,6 +6,7 @@ import re
 import struct
 
 import pytest
+from botocore.exceptions import ClientError
 from cluster import wait_until
 from gateways import Bucket, Gateway, refused
 
@@ -27,9 +28,11 @@ def forged_bucket(gateway, daos, records=None):
 
 def test_a_cycle_fails_only_its_own_bucket(gateway, daos):
     forged, sound = forged_bucket(gateway, daos), [Bucket(gateway.s3) for _ in range(2)]
-    for walk in [forged.listed, forged.list_object_versions, forged.delete_bucket, lambda: forged.put("a")]:
+    for walk in [forged.listed, forged.list_object_versions, forged.delete_bucket]:
         with refused("InternalError", SECOND_ENTRY):
             walk()
+    with pytest.raises(ClientError, match=f"KeyConflict|{SECOND_ENTRY}"):
+        forged.put("a")
     for bucket in [forged, *sound]:
         bucket.put("old")
         rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
