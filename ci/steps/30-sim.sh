@@ -58,7 +58,7 @@ for part in ${1:-engine cluster membership mounts history accounting disks more 
         sim --mounts --seeds "$(extent 1 4)" --twice
         for canary in $(extent "unrecalled-lease early-rename" all); do sim --mounts --seeds 300 --canary "$canary"; done
         sim --filling --seeds "$(extent 7 100)"
-        for canary in $(extent forgotten-credit all); do sim --filling --seeds 100 --canary "$canary"; done
+        sim --filling --seeds 100 --canary
         ;;
     history)
         sim --history --seeds "$(extent 4 24)"

@@ -16,7 +16,7 @@ use daos_dsm::{
         quotas::{QuotaChange, QuotaLimit, QuotaSubject, SubjectName},
     },
 };
-use daos_dsm_service::quota_canaries::{FORGOTTEN_CREDIT, FORGOTTEN_MARGIN};
+use daos_dsm_service::quota_canaries::FORGOTTEN_CREDIT;
 use daos_dsp::{
     FsError, Kind, NewEntry,
     mount::{Mount, MountOptions, Node},
@@ -32,10 +32,8 @@ use super::{
 };
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
-pub const CANARIES: [(&str, Defect, Promise); 2] = [
-    ("forgotten-credit", FORGOTTEN_CREDIT, Promise::ClosedStays),
-    ("forgotten-margin", FORGOTTEN_MARGIN, Promise::ClosedStays),
-];
+pub const CANARIES: [(&str, Defect, Promise); 1] =
+    [("forgotten-credit", FORGOTTEN_CREDIT, Promise::ClosedStays)];
 
 const MOUNTS: usize = 4;
 const POOL_BYTES: u64 = 96 << 20;

@@ -131,7 +131,11 @@ impl Cluster {
 
     /// Kills an engine and starts it again.
     pub fn restart(&self, loss: Loss) {
-        let rank = self.sim.choose(self.engines.len() as u64) as usize;
+        self.restart_rank(self.sim.choose(self.engines.len() as u64) as usize, loss);
+    }
+
+    /// The same with the engine of this rank.
+    pub fn restart_rank(&self, rank: usize, loss: Loss) {
         let engine = &self.engines[rank];
         engine.kill(loss);
         engine.restart();

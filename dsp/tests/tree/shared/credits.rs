@@ -2,10 +2,16 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use daos_dsm::rpc::credits::{CreditRequest, CreditVerb};
-use daos_dsm_service::Host;
+use daos_dsm::{
+    client::ObjectAddress,
+    rpc::{
+        credits::{CreditRequest, CreditVerb},
+        object::{EPOCH_NOW, flags},
+    },
+};
+use daos_dsm_service::{Host, quota_canaries::FORGOTTEN_MARGIN};
 use daos_dsp::{FsError, Kind, NewEntry, mount::Mount};
-use daos_xstream::{Env, both, join_all, rpc::Status};
+use daos_xstream::{Env, IoBuffer, both, join_all, rpc::Status};
 use daos_xstream_sim::{Loss, Node, SimEnv};
 
 use super::{
@@ -235,4 +241,42 @@ fn a_late_release_does_not_end_a_later_credit() {
         assert_eq!([tell(8, CreditVerb::Release).await, tell(7, ask).await], [0, 0]);
         assert_eq!(tell(9, CreditVerb::Wait).await, 0);
     });
+}
+
+#[test]
+fn a_vpool_keeps_its_margin_when_it_opens_again_under_the_same_leader() {
+    // Whether a writer that fills the vpool of this engine has to wait for the eviction of a holder.
+    let waits = |rank: usize, is_planted: bool| {
+        let cluster = Cluster::sized(3, 3, true, SMALL_POOL_BYTES);
+        if is_planted {
+            cluster.sim.plant(FORGOTTEN_MARGIN);
+        }
+        let holder = cluster.client();
+        begin_until_ready(&cluster, &holder, |tree, is_ready| async move {
+            assert!(hoard(&tree).await > MIB as u64);
+            is_ready.set(true);
+            tree.sleep(MINUTE).await;
+        });
+        cluster.restart_rank(rank, Loss::Power);
+        let began = cluster.sim.elapsed();
+        cluster.run(&cluster.client(), move |tree| async move {
+            let object =
+                tree.fs.create("/file", attributes()).await.map(drop).and(tree.fs.stat("/file").await);
+            let at =
+                ObjectAddress { ordinal: rank as u32, map_version: 0, object: object.expect("made").object };
+            let (objects, mut offset) = (tree.container.objects(), 0);
+            let error = loop {
+                let data = IoBuffer::copy_of(&vec![1; MIB / 2]);
+                match objects.write(at, EPOCH_NOW, flags::LAST_WINS, None, offset, data).await.1 {
+                    Ok(()) => offset += MIB as u64 / 2,
+                    Err(error) => break error,
+                }
+            };
+            assert_eq!(error.status(), Status::NO_SPACE);
+        });
+        cluster.sim.elapsed() - began > Duration::from_secs(9)
+    };
+    // A new leader orders the margins again, so the canary needs an engine that does not lead.
+    let rank = (1..3).find(|rank| !waits(*rank, true)).expect("the canary is noticed");
+    assert!(waits(rank, false));
 }
