@@ -512,7 +512,8 @@ fn a_note_whose_removal_is_impossible_is_refused_or_forgotten() {
                 parts.note(file, b"", &removal);
                 io.transact(file, parts).await
             };
-            assert_eq!(timed::status(note(1000).await), Some(Status::BAD_TARGET));
+            // The library takes this refusal for a pool that is growing, and tries until its time is over.
+            assert_eq!(timed::status(note(1000).await), Some(Status::TIMED_OUT));
             note(1).await.expect("only the removal shows what is wrong");
             let clock = client.caller.endpoint().env().clock();
             clock.sleep_until(clock.now() + Duration::from_secs(1)).await;
