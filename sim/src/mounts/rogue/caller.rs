@@ -242,6 +242,7 @@ impl Rogue {
             // Those that end handles would leave the others nothing to work with.
             let weight = match (procedure.module, procedure.number) {
                 _ if procedure.best != Status::OK => 1,
+                _ if !procedure.is_reached_in(&self.known.answers.borrow()) => 16,
                 (module::POOL, pool::DISCONNECT)
                 | (module::CONTAINER, container::CLOSE | container::CLOSE_OTHERS) => 1,
                 _ if procedure.through == Through::Transactional => 8,

@@ -164,8 +164,8 @@ impl Memory {
             ("pool", 0..9) => Some(self.pool.get()),
             ("pool_handle", 0..9) => self.recall(&self.pool_handles),
             ("container", 0..9) => self.recall(&self.containers),
-            ("commits", 0..7) => Some(self.named.get()),
-            ("handle" | "handles" | "commits" | "beside", 0..9) => handle(),
+            ("commits", 0..9) => Some(self.named.get()),
+            ("handle" | "handles" | "beside", 0..9) => handle(),
             ("uuid", 0..8) => None,
             _ => match self.below(8) {
                 0 => Some(self.pick(&[Uuid::nil(), Uuid::max(), Uuid::from_u128(1), METADATA])),

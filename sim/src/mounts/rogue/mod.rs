@@ -154,8 +154,8 @@ pub fn run(seed: u64, planted: Option<Defect>, log: bool) -> Outcome {
 /// The procedures whose requests never got as far as they may, in enough seeds to expect that.
 pub fn shallow_procedures(outcomes: &[Outcome]) -> Vec<&'static str> {
     let is_reached = |procedure: &&Procedure| {
-        let mut answers = outcomes.iter().filter_map(|outcome| outcome.answers.get(procedure.name));
-        outcomes.len() < SEEDS_FOR_ALL || answers.any(|answers| answers.contains_key(procedure.best.text()))
+        outcomes.len() < SEEDS_FOR_ALL
+            || outcomes.iter().any(|outcome| procedure.is_reached_in(&outcome.answers))
     };
     PROCEDURES.iter().filter(|procedure| !is_reached(procedure)).map(|procedure| procedure.name).collect()
 }

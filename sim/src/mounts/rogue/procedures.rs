@@ -38,6 +38,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
 use super::{
+    Answers,
     inventor::invent,
     objects::{self, Draft},
 };
@@ -61,6 +62,13 @@ pub(super) struct Procedure {
     /// The furthest that the rogue may get. Some of its requests must get this answer.
     pub(super) best: Status,
     pub(super) body: fn(&mut Draft<'_>) -> Vec<u8>,
+}
+
+impl Procedure {
+    /// Whether a request has got as far as the rogue may get.
+    pub(super) fn is_reached_in(&self, answers: &Answers) -> bool {
+        answers.get(self.name).is_some_and(|answers| answers.contains_key(self.best.text()))
+    }
 }
 
 /// Modules that refuse a client before they look at the procedure. So the rogue needs no entry for each of theirs.

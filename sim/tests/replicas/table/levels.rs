@@ -285,3 +285,27 @@ fn a_client_of_the_first_release_is_told_to_update() {
     });
     assert!(refusal.contains("update this client"), "{refusal}");
 }
+
+/// The vpools of a new level began like those of an engine that has crashed, so all uncommitted epochs of the pool were lost.
+#[test]
+fn a_new_level_interrupts_no_handle() {
+    check_with_canary(Bug::InterruptingMove, |seed, bug| {
+        let system = System::new(seed, 3);
+        system.make_pool(&[0, 1, 2]);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.do_task(async move |_, service| {
+            let pool = connect(&service).await;
+            let made =
+                pool.container_create("epochs".parse().ok(), ContainerProperties::transactional(), None);
+            made.await.expect("a container");
+            let container = opened(&service, "epochs", OpenOptions::NO_TRANSACTION).await;
+            let (handle, kv) = (container.handle(), Kv::open(&container, object("SX")).expect("a KV"));
+            let epoch = handle.held();
+            kv.put(epoch, b"key", b"value").await.expect("written");
+            let safe = ContainerProperties { rd_fac: 2, ..ContainerProperties::default() };
+            pool.container_create("safe".parse().ok(), safe, None).await.expect("a level");
+            handle.flush(epoch).await.expect("flushed");
+            handle.commit(epoch).await.expect("committed");
+        });
+    });
+}

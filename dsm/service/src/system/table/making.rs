@@ -378,7 +378,12 @@ impl<E: Env> Provisioner<E> {
         }
         let bytes = pool.tables.borrow().record.bytes + replica_bytes * new.len() as u64;
         self.steering.take_strays_in(pool, &mut rows);
+        let first = pool.tables.borrow().rows.len() as u32;
         pool.apply(&Command::Grow { map: extended(pool, new)?, bytes, rows }, &self.service.config.limits)?;
+        // Their first terms have lost nothing. Else a user who asks for a level would interrupt the epochs of all others.
+        for ordinal in (first..).take(new.len()) {
+            self.steering.progress(VpoolName { pool: pool.uuid, ordinal }).has_closed_cleanly = true;
+        }
         self.until_served(pool).await;
         if let Err(refusal) = self.steering.tell_map_to_primaries(pool).await {
             tracing::info!(pool = %pool.uuid, error = refusal.message, "not every vpool knows yet that its pool has grown");
