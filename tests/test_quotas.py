@@ -223,7 +223,8 @@ def test_groups_containers_and_counts(site):
 
 def test_metadata_has_a_budget(site):
     dave = 61009
-    assert site.quotas(dave)[0]["metadata"] == {"used": 0, "limit": 32 * MIB, "is_inherited": True}
+    # A quarter of the 120 MiB that the first target has beside its log.
+    assert site.quotas(dave)[0]["metadata"] == {"used": 0, "limit": 30 * MIB, "is_inherited": True}
     site.create(dave, "daves")
     assert site.set_quota("--user", dave, "--metadata", "6KiB")["metadata"] == {
         "used": 1024,
