@@ -23,7 +23,7 @@
 //!             q SUBJECT                  the subject and its limits, from feature level 2 on
 //!             o SUBJECT                  the subject and where its overdraft begins, in the same
 //!             w HANDLE                   the credit of a container handle, from feature level 3 on
-//!             g SUBJECT                  a user and her budget of metadata, from feature level 3 on
+//!             g SUBJECT                  a user and the budget of metadata, from feature level 3 on
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```

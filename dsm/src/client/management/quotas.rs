@@ -38,7 +38,7 @@ impl<E: Env> Service<E> {
         self.change(module::MANAGEMENT, management::BUDGET_SET, &request).await.map_err(if_too_old)
     }
 
-    /// How much metadata each of these users holds, and may. Every user of the pool may ask for herself.
+    /// How much metadata each of these users holds, and may. Users of the pool may ask for themselves.
     pub async fn budget_query(
         &self,
         pool: Name,

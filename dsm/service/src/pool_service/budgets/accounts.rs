@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * The shares of an account add up to the weight of its records, and a user's total to that user's shares.
-//! * When a pool is loaded, owners pay for all. Afterwards a user pays for what she adds, in whichever container.
+//! * When a pool is loaded, owners pay for all. Afterwards users pay for what they add, in whichever container.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub const POOL_ACCOUNT: Uuid = Uuid::nil();
 const RECORD_BYTES: u64 = 200;
 /// A container with its records of fixed size.
 const CONTAINER_BYTES: u64 = 1024;
-/// So much of its label and list is included. An owner without room can still give herself the permission to destroy it.
+/// So much of its label and list is included. An owner without room can still add the permission to destroy it.
 const INCLUDED_BYTES: u64 = 256;
 
 /// What a record counts for its container, or for the pool's attributes.

@@ -182,7 +182,7 @@ impl<E: Env> PoolService<E> {
             Command::Owner { .. } => true,
             _ => false,
         };
-        // An ordinary user goes on paying for a gift. Otherwise gifts would get round her budget, and could use up another's.
+        // An ordinary user goes on paying for a gift. Otherwise gifts would get round the giver's budget, and could use up another's.
         let hands_over = user.is_none() && matches!(command, Command::Owner { uid: Some(_), .. });
         if let Command::Owner { uid: Some(to), asking: Some(_), .. } = command
             && hands_over

@@ -34,7 +34,7 @@ impl<E: Env> PoolService<E> {
         pool.rdb.settled().await.map(|()| after)
     }
 
-    /// Use and budget of some users. A user who may connect to the pool gets her own, and administrators get all.
+    /// Use and budget of some users. Users who may connect to the pool get their own, and administrators get all.
     pub async fn budget_query(&self, ask: &Ask<E>) -> Result<Vec<QuotaAmount>, Refusal> {
         let BudgetQuery { identity, pool, subjects } = ask.body()?;
         let (identity, pool) = (self.identity(&ask.responder, identity)?, self.pool_named(&pool)?);
