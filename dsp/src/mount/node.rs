@@ -220,6 +220,8 @@ pub(super) struct State<E: Env> {
     dropped_at: Rc<Cell<u64>>,
     /// One store at a time.
     pub(super) storing: Rc<Semaphore>,
+    /// A store has that turn, and not a write that has only waited for its end.
+    pub(super) is_storing: Cell<bool>,
     pub(super) is_scheduled: Cell<bool>,
     /// A call has returned whose change is not stored yet.
     pub(super) has_gathered: Cell<bool>,
@@ -277,6 +279,7 @@ impl<E: Env> Node<E> {
             changed_at: Cell::new(dropped_at.get()),
             dropped_at: dropped_at.clone(),
             storing: Semaphore::new(1),
+            is_storing: Cell::new(false),
             is_scheduled: Cell::new(false),
             has_gathered: Cell::new(false),
             further_room: Cell::new(0),

@@ -90,7 +90,7 @@ impl<E: Env> Inner<E> {
     /// The way of such a change of a node. `has_room` is what [`reserve`](Self::reserve) has said.
     pub(super) fn way_of(&self, node: &Node<E>, has_room: bool, further: u64) -> Way {
         // The failure of a store that no credit covers would take the change with it.
-        let is_exposed = || !node.0.has_gathered.get() && node.0.storing.free() == 0;
+        let is_exposed = || !node.0.has_gathered.get() && node.0.is_storing.get();
         match self.credit.phase() {
             Phase::NotOffered if has_room => Way::Gathered,
             Phase::Held if has_room && self.is_covered(further) && !is_exposed() => Way::Gathered,

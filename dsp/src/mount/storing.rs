@@ -108,6 +108,7 @@ impl<E: Env> Inner<E> {
             self.stored.notified().await;
         }
         let _one = node.0.storing.acquire().await;
+        node.0.is_storing.set(true);
         // Later changes keep their room until a later store.
         let is_whole = reach >= Reach::All || node.0.folder.is_some();
         let further_room = if is_whole { node.0.further_room.take() } else { 0 };
@@ -120,6 +121,7 @@ impl<E: Env> Inner<E> {
         if let Err(error) = self.on_credit(store).await {
             self.fail(node, cause_of(node, error));
         }
+        node.0.is_storing.set(false);
         self.gathered_room.update(|all| all - further_room);
         node.0.changed_at.set(self.leases.stamp());
         if self.is_clean(node) {

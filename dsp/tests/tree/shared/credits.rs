@@ -228,6 +228,24 @@ fn a_pool_fills_to_the_same_end_beside_an_idle_mount_and_a_hoarder() {
 }
 
 #[test]
+fn two_writes_that_wait_for_the_same_store_both_go_on() {
+    let cluster = Cluster::sized(2, 2, true, SMALL_POOL_BYTES);
+    cluster.run(&cluster.client(), |tree| async move {
+        let (mount, new) = (mount(&tree, true), NewEntry::new(Kind::File, attributes()));
+        let (file, ..) = mount.create(&mount.root(), b"file", new).await.expect("made");
+        assert!(mount.has_unsynced(), "the mount has a credit");
+        mount.sync_all().await.expect("stored");
+        // The first one is too large for the credit, so no credit covers the store of its mark.
+        let (large, small) = (vec![1; 4 * MIB], [2; 100]);
+        let later = both(mount.write(&file, 5 << 20, &small), mount.write(&file, 6 << 20, &small));
+        let written = both(mount.write(&file, 0, &large), later).await;
+        assert_eq!(written, (Ok(4 * MIB), (Ok(100), Ok(100))));
+        mount.close(&file).await.and(mount.end().await).expect("stored");
+        assert_eq!(tree.fs.stat("/file").await.expect("there").size, (6 << 20) + 100);
+    });
+}
+
+#[test]
 fn a_late_release_does_not_end_a_later_credit() {
     let cluster = Cluster::new(2, 2);
     cluster.run(&cluster.client(), |tree| async move {
