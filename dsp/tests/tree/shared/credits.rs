@@ -262,6 +262,19 @@ fn a_late_release_does_not_end_a_later_credit() {
 }
 
 #[test]
+fn another_attempt_of_a_denied_request_gets_no_credit() {
+    let cluster = Cluster::new(2, 2);
+    cluster.run(&cluster.client(), |tree| async move {
+        let ask = async |number, least| {
+            let verb = CreditVerb::Ask { least, wanted: MIB as u64 };
+            let reply = tree.container.credit(CreditRequest { number, verb }).await;
+            reply.expect("an answer").expect("a system with credits").bytes
+        };
+        assert_eq!([ask(1, u64::MAX).await, ask(1, 0).await, ask(2, 0).await], [0, 0, MIB as u64]);
+    });
+}
+
+#[test]
 fn a_vpool_keeps_its_margin_when_it_opens_again_under_the_same_leader() {
     // Whether a writer that fills the vpool of this engine has to wait for the eviction of a holder.
     let waits = |rank: usize, is_planted: bool| {

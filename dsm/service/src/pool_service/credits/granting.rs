@@ -91,6 +91,11 @@ impl<E: Env> PoolService<E> {
         let waits = match verb {
             CreditVerb::Ask { least, wanted } => {
                 self.grant_credit(&pool, (container, handle, number), (least, wanted)).await?;
+                // No release follows a denial, so another attempt of this request must not be granted.
+                let credits = &mut pool.tables.borrow_mut().credits;
+                if credits.bytes_of(handle) == 0 {
+                    credits.note_request(handle, number.saturating_add(1));
+                }
                 false
             }
             CreditVerb::Wait => !pool.tables.borrow().credits.reply(handle).is_recalled,
