@@ -522,3 +522,34 @@ fn a_note_whose_removal_is_impossible_is_refused_or_forgotten() {
         assert_eq!(is_forgotten, !is_planted);
     }
 }
+
+/// When such a transaction was made again after a crash, its first part conflicted with its second. The vpool then never recovered.
+#[test]
+fn a_transaction_that_could_not_be_made_again_is_refused() {
+    let cluster = Cluster::new(1);
+    cluster.run(&cluster.client(), |client| async move {
+        timed::make(&client, ContainerProperties::default()).await;
+        let ((_handle, io), hostile) = (timed::open(&client).await, Hostile::new(&client).await);
+        let (transact, last_wins) =
+            (Opcode::new(rpc::module::OBJECT, rpc::object_procedure::TRANSACT), object::flags::LAST_WINS);
+        let send = async |number: u64, flags_of_first: u16| {
+            let (mut parts, mut body) = (Vec::new(), Vec::new());
+            for (target, flags, value) in
+                [(0, flags_of_first, b"a"), (0, last_wins, b"b"), (1, last_wins, b"c")]
+            {
+                object::encode_part(&mut parts, target, object::Procedure::Update, |part| {
+                    let records = [UpdateRecord::Value { key: b"k", value }];
+                    encode_update(part, kv(1), object::EPOCH_NOW, flags, b"", &records, None);
+                });
+            }
+            object::encode_transact(&mut body, &parts, None);
+            // The client, and the number of its call.
+            body[..16].copy_from_slice(&[5, number].map(u64::to_le_bytes).concat());
+            hostile.send(transact, io.container().handle(), &body).await
+        };
+        assert_eq!(status(send(1, 0).await), Status::INVALID);
+        assert_eq!(timed::value(&io, 0, kv(1), b"", b"k").await, None);
+        send(2, last_wins).await.expect("it can be made again");
+        assert_eq!(timed::value(&io, 0, kv(1), b"", b"k").await, Some(b"b".to_vec()));
+    });
+}

@@ -6,7 +6,7 @@ use daos_dsm::{
     access::Capabilities,
     rpc::{
         Malformed,
-        object::{Procedure, Transact, TransactPart, parse_parts},
+        object::{Procedure, Transact, TransactPart, flags, parse_parts},
         transit,
     },
 };
@@ -140,6 +140,7 @@ impl<E: Env> ObjectService<E> {
             self.admit_change(handle, Some(transact.call), Change::Transaction(&parts), responder).await?;
         let here = self.target.siblings.ordinal(handle.pool);
         if parts.iter().any(|part| part.target != here) {
+            check_repeatable(&parts)?;
             return self.target.coordinator.transact_across(handle, transact.call, &parts, responder).await;
         }
         let vpool = handle.container.pool();
@@ -173,6 +174,17 @@ impl<E: Env> ObjectService<E> {
                 }
             }
         }
+    }
+}
+
+/// Refuses parts that could conflict with themselves. After a crash a decided transaction is made again, and that must not fail.
+fn check_repeatable(parts: &[TransactPart<'_>]) -> Result<(), Refusal> {
+    match parts.iter().all(|part| !part.changes() || part.request.has(flags::LAST_WINS)) {
+        true => Ok(()),
+        false => Err(Refusal::new(
+            Status::INVALID,
+            "in a transaction over several vpools each change needs the flag LAST_WINS",
+        )),
     }
 }
 
