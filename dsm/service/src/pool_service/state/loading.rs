@@ -10,7 +10,7 @@ use daos_dsm::{
     },
 };
 use daos_types::Epoch;
-use daos_xstream::{Env, Time};
+use daos_xstream::{Env, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::{ContainerState, Destruction, OpenHandle, Owner, PoolState, Tables, incomplete};
@@ -149,11 +149,22 @@ impl<E: Env> PoolState<E> {
             Ok::<(), Refusal>(())
         })
         .await?;
-        rdb.for_each_attribute(|table, name, value| match table {
+        let counted = rdb.for_each_attribute(|table, name, value| match table {
             Table::Attributes(container) => accounts.load(container, table, name, value),
             _ => accounts.load(POOL_ACCOUNT, table, name, value),
-        })
-        .await?;
+        });
+        match counted.await {
+            // Only budgets need them here. The pool serves without a damaged one.
+            Err(refusal)
+                if matches!(
+                    refusal.status,
+                    Status::CORRUPT | Status::BAD_CHECKSUM | Status::MEDIA_FAILED
+                ) =>
+            {
+                tracing::warn!(pool = %uuid, error = refusal.message, "an attribute cannot be read, so budgets count too little");
+            }
+            counted => counted?,
+        }
         rdb.for_each(Table::Main, &of_kind(Kind::Budget), |_, value| {
             tables.budgets.extend([records::decode::<(QuotaSubject, QuotaLimit)>(value)?]);
             Ok::<(), Refusal>(())

@@ -6,8 +6,8 @@ use daos_dsm::{
     pool_map::{NewTarget, TargetId},
 };
 use daos_types::{Cookie, Epoch};
-use daos_vos::{MediaKind, Pool, PoolOptions};
-use daos_xstream_sim::{Config, SimEnv, Simulation};
+use daos_vos::{MediaKind, PageCache, Pool, PoolOptions};
+use daos_xstream_sim::{Config, Loss, SimEnv, Simulation};
 
 use super::*;
 
@@ -143,4 +143,50 @@ fn a_pool_is_opened_in_one_pass() {
         });
         run.expect("ends");
     }
+}
+
+/// Budgets have all attributes read when a pool is opened. A damaged one then kept the whole pool from opening.
+#[test]
+fn a_pool_with_a_damaged_attribute_opens() {
+    const DAMAGED: u8 = 32;
+    let sim = Simulation::new(1, Config::default());
+    let node = sim.add_node(1);
+    let filled = sim.block_on(&node, |env| async move {
+        let vpool = vpool_of(&env, 2).await;
+        let rdb = Rdb::open(&vpool).expect("a store");
+        for number in 1..2 * DAMAGED {
+            let mut batch = Batch::default();
+            batch.put(Table::Attributes(container(1)), vec![number], vec![number; 3000]);
+            rdb.submit(batch).expect("stored");
+        }
+        rdb.settled().await.expect("settled");
+        vpool.close().await.expect("closed");
+    });
+    filled.expect("ends");
+    node.kill(Loss::Process);
+    node.restart();
+    let checkpoints = sim.block_on(&node, |env| async move {
+        // The second time nothing is left in the double-write area that could restore a page.
+        for _ in 0..2 {
+            Pool::open(&env, "pool").await.expect("it opens").close().await.expect("closed");
+        }
+    });
+    checkpoints.expect("ends");
+    node.kill(Loss::Process);
+    node.restart();
+    let (heap, size) =
+        node.disk().files().into_iter().find(|(path, _)| path.ends_with("/heap")).expect("a heap");
+    let bytes = node.disk().bytes(&heap, 0..size);
+    let place = bytes.chunks(1024).rposition(|piece| *piece == [DAMAGED; 1024]).expect("the value");
+    assert!(node.disk().flip_bit(&heap, place as u64 * 1024 * 8));
+    let opened = sim.block_on(&node, |env| async move {
+        let vpool = Pool::open_cached(&env, "pool", &PageCache::new(64 << 20)).await.expect("it opens");
+        let rdb = Rdb::open(&vpool).expect("a store");
+        assert!(rdb.get(Table::Attributes(container(1)), &[DAMAGED]).is_err());
+        let state = PoolState::load(Uuid::from_u128(1), rdb, Reach::new(&env, 0, None), Time(0))
+            .await
+            .expect("loaded");
+        assert_eq!(state.tables.borrow().containers.len(), 2);
+    });
+    opened.expect("ends");
 }
