@@ -230,8 +230,9 @@ impl<E: Env> Rdb<E> {
     pub fn check_room(&self, room: Room) -> Result<(), Refusal> {
         match &self.0 {
             Kind::Own { .. } if matches!(room, Room::ToOpen | Room::ToOpenMany) => Ok(()),
-            // Records may use the vpool's reserve, which is a 64th. Half of it stays for handles and removals.
-            Kind::Own { store, .. } if store.pool().usage()?.arena_bytes_free < self.size()? / 128 => {
+            Kind::Own { store, .. }
+                if store.pool().usage()?.arena_bytes_free < self.last_room(store.pool())? =>
+            {
                 Err(Refusal::new(
                     Status::NO_SPACE,
                     "the pool is full; remove something, or enlarge it with dmg pool resize",
@@ -240,6 +241,11 @@ impl<E: Env> Rdb<E> {
             Kind::Own { .. } => Ok(()),
             Kind::Agreed { session, .. } => session.check_room(room),
         }
+    }
+
+    /// Records may use the reserve of their vpool: a 64th, and less of a large one. This half of it stays for handles and removals.
+    fn last_room(&self, vpool: &Pool<E>) -> Result<u64, Refusal> {
+        Ok((self.size()? / 128).min(vpool.reserve_bytes() / 2))
     }
 
     /// Refuses records of so many bytes in all, if they share their vpool with data and would leave that too little.
@@ -290,5 +296,35 @@ impl<E: Env> Rdb<E> {
             }
             Kind::Agreed { session, .. } => session.settled().await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use daos_vos::{MediaKind, PoolOptions};
+    use daos_xstream_sim::{Config, Simulation};
+
+    use super::*;
+
+    /// A vpool of 10 TiB took data, but no container or snapshot, once less than 80 GiB were free.
+    #[test]
+    fn records_find_room_as_long_as_data_does() {
+        let sim = Simulation::new(1, Config::default());
+        let run = sim.block_on(&sim.add_node(1), |env| async move {
+            let options = PoolOptions {
+                uuid: Uuid::from_u128(1),
+                media: MediaKind::Wal,
+                heap_bytes: 64 << 20,
+                log_bytes: 16 << 20,
+                block_bytes: 16 << 20,
+            };
+            let vpool = Pool::create(&env, "pool", options).await.expect("a vpool");
+            let rdb = Rdb::create(&vpool).expect("a store");
+            for bytes in [16 << 30, 10 << 40] {
+                vpool.resize(bytes).await.expect("resized");
+                assert_eq!(rdb.last_room(&vpool), Ok(vpool.reserve_bytes() / 2));
+            }
+        });
+        run.expect("ends");
     }
 }
