@@ -81,6 +81,20 @@ def test_a_copy_with_attributes_keeps_the_metadata(gateway, bucket, root):
     assert described(bucket, "copy")[0] != etag, "nothing proves that it has the same bytes"
 
 
+def test_an_edited_copy_that_replaces_its_original_has_another_etag(gateway, bucket, folder):
+    """The import of a small file stores its time with its bytes, as write-back does. It once passed for the original."""
+    etag, local = bucket.put("small", bytes(100), **DESCRIPTION)["ETag"], folder / "small"
+    stored = f"daos://tank/{bucket.name}/small"
+    gateway.system.run("daos", "filesystem", "copy", stored, local)
+    edit_and_keep_time(local, 0)
+    gateway.system.run("daos", "filesystem", "copy", local, stored)
+    assert bucket.get("small") == local.read_bytes()
+    new, *_, checksum = described(bucket, "small")
+    assert (new != etag, checksum) == (True, None)
+    with refused("PreconditionFailed"):
+        bucket.put("small", IfMatch=etag)
+
+
 def test_a_record_that_names_no_file_holds_until_the_bytes_change(bucket, root):
     """Earlier releases have stored such records."""
     (root / "old").write_bytes(b"old bytes")

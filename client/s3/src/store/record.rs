@@ -137,7 +137,8 @@ impl Record {
         match self.file {
             Some(named) if named == (inode.number(), version) => Fit::Whole,
             Some((number, _)) if number == inode.number() => Fit::Tags,
-            _ if version == time => Fit::Whole,
+            // A new file can get any time without a stamp. So this proves nothing for the record of another file.
+            None if version == time => Fit::Whole,
             // An older gateway has changed the tags, and dropped what it does not know.
             None if Some(version) == self.first_version() => Fit::Whole,
             _ if inode.modified == time => Fit::Description,
