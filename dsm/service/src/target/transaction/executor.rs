@@ -24,12 +24,17 @@ use daos_dsm::{
 use daos_types::{Cookie, Epoch, ObjectType, Writer, WriterKind};
 use daos_vos::{Anchor, Batch, Container, Error, Pool, Sealed};
 use daos_xstream::{
-    Bug, Clock, Env, IoBuffer, Spawn,
+    Bug, Clock, Env, IoBuffer, Rng, Spawn,
     rpc::{Responder, Status},
 };
 use uuid::Uuid;
 
-use super::{Transactions, holds::HoldKey, precedence::Precedence};
+use super::{
+    Transactions,
+    holds::HoldKey,
+    precedence::Precedence,
+    tickets::{Ticket, Tickets},
+};
 use crate::{
     refusal::Refusal,
     rogue_canaries::STUBBORN_REMOVAL,
@@ -181,6 +186,7 @@ pub(in crate::target) struct Executor<E: Env> {
     retries: Rc<Retries<E>>,
     uses: Rc<dyn Uses<E>>,
     precedence: Precedence,
+    tickets: Rc<Tickets>,
 }
 
 impl<E: Env> Executor<E> {
@@ -202,6 +208,7 @@ impl<E: Env> Executor<E> {
             retries: retries.clone(),
             uses: uses.clone(),
             precedence: Precedence::default(),
+            tickets: Rc::default(),
         })
     }
 
@@ -335,7 +342,7 @@ impl<E: Env> Executor<E> {
         let parts = parse_parts(&share.parts)?;
         // The coordinator has admitted the whole transaction to its own vpool.
         let taken = match role == Role::Follows && parts.iter().any(TransactPart::changes) {
-            true => match self.admit_share(share.pool, handle, &parts).await {
+            true => match self.admit_share(share, handle, &parts).await {
                 Err(refusal) if refusal.status == Status::TRY_AGAIN => return Ok(Prepared::Busy),
                 taken => Some(taken?),
             },
@@ -407,18 +414,22 @@ impl<E: Env> Executor<E> {
     /// Finds room beside the margin, or in the credit of `handle`, for the parts of another vpool's transaction and for their promise.
     async fn admit_share(
         &self,
-        pool: Uuid,
+        share: &TransactShare,
         handle: Uuid,
         parts: &[TransactPart<'_>],
-    ) -> Result<Taken, Refusal> {
+    ) -> Result<(Taken, Option<Ticket>), Refusal> {
+        let pool = share.pool;
         let (margin, vpool, change) =
             (self.pools.margin(pool)?, self.pools.vpool(pool)?, Change::Transaction(parts));
         let bytes = 2 * change.room();
         match margin.take(&self.shared, (pool, &vpool), bytes).await {
             Err(refusal) if change.is_gathered() => {
-                margin.draw(&self.shared, (pool, handle), Draw { bytes, call: None }, refusal).await
+                let ticket = self.tickets.take(share.transaction, handle, self.env.rng().next_u64());
+                let call = Some(((self.siblings.ordinal(pool), ticket.number, 0), 0));
+                let taken = margin.draw(&self.shared, (pool, handle), Draw { bytes, call }, refusal).await?;
+                Ok((taken, Some(ticket)))
             }
-            taken => taken,
+            taken => Ok((taken?, None)),
         }
     }
 
@@ -497,6 +508,7 @@ impl<E: Env> Executor<E> {
 
     /// The same without the wait for media.
     pub async fn make_part(&self, share: &TransactShare, epoch: Epoch) -> Result<Sealed, Refusal> {
+        self.tickets.spend(share.transaction);
         let parts = parse_parts(&share.parts)?;
         let vpool = self.pools.vpool(share.pool)?;
         let container = vpool.paged(|| self.pools.open_or_make(&vpool, share)).await?;

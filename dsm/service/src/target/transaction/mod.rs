@@ -35,6 +35,7 @@ pub mod executor;
 pub mod holds;
 pub mod participant;
 mod precedence;
+mod tickets;
 pub mod watches;
 
 /// The phases follow each other in this order.
