@@ -16,9 +16,9 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::{
     client::DsmError,
-    rpc::credits::{CREDIT_BYTES_MAX, CreditReply, CreditRequest, CreditVerb},
+    rpc::credits::{CREDIT_BYTES_MAX, CreditReply, CreditRequest, CreditVerb, POLL},
 };
-use daos_xstream::{Class, Either, Env, Spawn, Time, race, sync::Notify, timeout};
+use daos_xstream::{Class, Clock, Either, Env, Spawn, Time, race, sync::Notify, timeout};
 
 use super::{Inner, storing::Reach};
 
@@ -31,6 +31,8 @@ const NODES_MIN: u64 = 8;
 /// How long a credit that was denied or recalled is not asked for, and one that the system does not offer.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 const OFFERED_AGAIN: Duration = Duration::from_secs(60);
+/// How long a holder waits for a larger credit. Meanwhile it hears of no recall.
+const GROWING_MAX: Duration = Duration::from_secs(2);
 /// A credit that has not been used for so long is released.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// How long the end of a mount waits for the release. The close of its handle ends the credit, too.
@@ -132,6 +134,17 @@ impl<E: Env> Inner<E> {
         self.shared.targets.handle().credit(request).await
     }
 
+    /// A request that waits for news. A leader with many holders answers at once, so the mount waits instead.
+    async fn poll_leader(&self, verb: CreditVerb) -> Result<Option<CreditReply>, DsmError> {
+        let (next, reply) = (self.now() + POLL, self.tell_leader(verb).await);
+        if let Ok(Some(CreditReply { bytes: 1.., is_recalled })) = reply
+            && (verb == CreditVerb::Stop || !is_recalled)
+        {
+            self.env.clock().sleep_until(next).await;
+        }
+        reply
+    }
+
     async fn ask_for_credit(&self) -> Result<Option<CreditReply>, DsmError> {
         let (credit, least) = (&self.credit, NODES_MIN * self.node_room());
         let reply = self.tell_leader(CreditVerb::Ask { least, wanted: credit.wanted.get() }).await;
@@ -177,8 +190,18 @@ impl<E: Env> Inner<E> {
         let credit = &self.credit;
         while !credit.is_ending.get() && self.now().since(credit.used_at.get()) < IDLE_MAX {
             let reply = match credit.is_growing() {
-                true => self.ask_for_credit().await,
-                false => match race(self.tell_leader(CreditVerb::Wait), credit.changed.notified()).await {
+                true => {
+                    match timeout(self.env.clock(), self.now() + GROWING_MAX, self.ask_for_credit()).await {
+                        Ok(reply) => reply,
+                        Err(_) => {
+                            credit.wanted.set(0);
+                            credit.asks_from.set(self.now() + ASK_AGAIN);
+                            self.stored.notify_all();
+                            continue;
+                        }
+                    }
+                }
+                false => match race(self.poll_leader(CreditVerb::Wait), credit.changed.notified()).await {
                     Either::First(reply) => reply,
                     Either::Second(()) => continue,
                 },
@@ -199,7 +222,7 @@ impl<E: Env> Inner<E> {
         let keep_telling = async {
             loop {
                 if !matches!(
-                    self.tell_leader(CreditVerb::Stop).await,
+                    self.poll_leader(CreditVerb::Stop).await,
                     Ok(Some(CreditReply { bytes: 1.., .. }))
                 ) {
                     self.pause().await;

@@ -30,7 +30,7 @@ use daos_vos::MediaKind;
 use daos_xstream::{
     Address, Bug, Clock, Env, PeerId, Time,
     rpc::{Responder, Status},
-    sync::Notify,
+    sync::{Notify, Semaphore},
 };
 use uuid::Uuid;
 
@@ -220,6 +220,8 @@ pub(crate) struct PoolService<E: Env> {
     rescheduled: Notify,
     /// Told when a credit is recalled, or rests on margins that this leader has not seen.
     credits_due: Notify,
+    /// The places of requests that wait for news of a credit.
+    credit_polls: Rc<Semaphore>,
     /// When this engine got the services.
     began: Time,
     /// Requests to the system that were applied; `None` until the first one of this term.
@@ -271,6 +273,7 @@ impl<E: Env> PoolService<E> {
             halted: Notify::new(),
             rescheduled: Notify::new(),
             credits_due: Notify::new(),
+            credit_polls: Semaphore::new(credits::POLLS_MAX),
             began: env.clock().now(),
             system_calls: RefCell::default(),
             turns: Turns::default(),

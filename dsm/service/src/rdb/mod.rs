@@ -243,6 +243,14 @@ impl<E: Env> Rdb<E> {
         }
     }
 
+    /// The room of the vpool, if the records share one with data.
+    pub fn room_beside_data(&self) -> Result<Option<u64>, Refusal> {
+        match &self.0 {
+            Kind::Own { store, .. } => Ok(Some(store.pool().sure_room()?)),
+            Kind::Agreed { .. } => Ok(None),
+        }
+    }
+
     /// Records may use the reserve of their vpool: a 64th, and less of a large one. This half of it stays for handles and removals.
     fn last_room(&self, vpool: &Pool<E>) -> Result<u64, Refusal> {
         Ok((self.size()? / 128).min(vpool.reserve_bytes() / 2))

@@ -5,13 +5,13 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 use daos_dsm::{
     client::ObjectAddress,
     rpc::{
-        credits::{CreditRequest, CreditVerb},
+        credits::{CreditRequest, CreditVerb, POLL},
         object::{EPOCH_NOW, flags},
     },
 };
 use daos_dsm_service::{Host, quota_canaries::FORGOTTEN_MARGIN};
 use daos_dsp::{FsError, Kind, NewEntry, mount::Mount};
-use daos_xstream::{Env, IoBuffer, both, join_all, rpc::Status};
+use daos_xstream::{Clock, Env, IoBuffer, Time, both, join_all, rpc::Status};
 use daos_xstream_sim::{Loss, Node, SimEnv};
 
 use super::{
@@ -243,6 +243,69 @@ fn two_writes_that_wait_for_the_same_store_both_go_on() {
         mount.close(&file).await.and(mount.end().await).expect("stored");
         assert_eq!(tree.fs.stat("/file").await.expect("there").size, (6 << 20) + 100);
     });
+}
+
+/// On a lone engine the metadata lies in a vpool. Attributes took the room that was kept there for a mount.
+#[test]
+fn attributes_recall_a_credit_before_they_take_its_room() {
+    let cluster = Cluster::sized(2, 2, true, SMALL_POOL_BYTES);
+    cluster.run(&cluster.client(), |tree| async move {
+        let (holder, file) = (tree.with_new_handle().await, tree.fs.create("/file", attributes()).await);
+        let tell = async |number, verb| {
+            let reply = holder.container.credit(CreditRequest { number, verb }).await;
+            reply.expect("an answer").expect("a system with credits").bytes
+        };
+        let (file, ask) = (file.expect("made"), CreditVerb::Ask { least: 0, wanted: u64::MAX });
+        // Fill the pool until the largest credit is small.
+        for round in 0.. {
+            match tell(2 * round, ask).await {
+                0 => panic!("no credit"),
+                ..700_000 => break,
+                _ => tell(2 * round + 1, CreditVerb::Release).await,
+            };
+            file.write_at(round * MIB as u64, &vec![1; MIB]).await.expect("written");
+            tree.sleep(Duration::from_secs(1)).await;
+        }
+        for number in 0..1000 {
+            let attribute = (format!("{number}"), Some(vec![1; 3000]));
+            if tree.container.attributes_set(vec![attribute]).await.is_err() {
+                break;
+            }
+        }
+        assert!(holder.container.query().await.is_err(), "the holder was recalled, and evicted");
+    });
+}
+
+#[test]
+fn the_leader_keeps_a_limited_number_of_holders_waiting() {
+    let cluster = Cluster::sized(2, 2, true, 1 << 40);
+    let (answered, holders) = (Rc::new(Cell::new(0)), 1100);
+    for _ in 0..11 {
+        let answered = answered.clone();
+        cluster.begin(&cluster.client(), move |tree| {
+            let answered = answered.clone();
+            async move {
+                let hold = async |_| {
+                    let holder = tree.with_new_handle().await;
+                    let verb = CreditVerb::Ask { least: 0, wanted: MIB as u64 };
+                    holder.container.credit(CreditRequest { number: 1, verb }).await.expect("an answer");
+                    holder
+                };
+                let handles = join_all((0..holders / 11).map(hold)).await;
+                let env = tree.container.objects().env().clone();
+                let clock = env.clock();
+                clock.sleep_until(Time(0) + 2 * MINUTE).await;
+                let wait = async |holder: &Tree| {
+                    let (began, request) = (clock.now(), CreditRequest { number: 2, verb: CreditVerb::Wait });
+                    holder.container.credit(request).await.expect("an answer");
+                    answered.update(|early| early + usize::from(clock.now() < began + POLL / 2));
+                };
+                join_all(handles.iter().map(wait)).await;
+            }
+        });
+    }
+    cluster.sim.run_for(3 * MINUTE).expect("it runs");
+    assert_eq!(answered.get(), holders - 1024, "so many are answered at once");
 }
 
 #[test]

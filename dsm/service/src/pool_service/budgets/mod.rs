@@ -170,6 +170,9 @@ impl<E: Env> PoolService<E> {
     ) -> Result<T, Refusal> {
         self.check_handle(pool, command)?;
         let Some((account, owner)) = pool.tables.borrow().account_of(command) else { return apply() };
+        if !matches!(command, Command::Release { .. } | Command::Owner { .. }) {
+            self.spare_credits(pool)?;
+        }
         let user = asking.and_then(|handle| pool.tables.borrow().user_of(handle));
         // Gateways and mounts of administrators act for the owner.
         let user = user.filter(|uid| !self.is_administrator(*uid));
@@ -220,7 +223,12 @@ impl<E: Env> PoolService<E> {
         if standing.budget.is_some_and(|budget| after > (budget / 4).max(LITTLE_BYTES)) {
             standing.check(more, "end some programs or mounts")?;
         }
-        pool.rdb.check_room(if after <= standing.little_bytes { Room::ToOpen } else { Room::ToOpenMany })
+        if after <= standing.little_bytes {
+            return pool.rdb.check_room(Room::ToOpen);
+        }
+        drop(tables);
+        self.spare_credits(pool)?;
+        pool.rdb.check_room(Room::ToOpenMany)
     }
 
     fn standing(&self, pool: &PoolState<E>, uid: u32) -> Result<Standing, Refusal> {

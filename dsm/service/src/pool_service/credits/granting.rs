@@ -34,6 +34,8 @@ use crate::{
 /// The least time between two rounds that look for more room, and the same in a pool of many vpools.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const ROUND_INTERVAL_WIDE: Duration = Duration::from_secs(10);
+/// Requests that wait for news, at most. Further ones are answered at once, so they leave the leader's places to other requests.
+pub(in crate::pool_service) const POLLS_MAX: usize = 1024;
 /// No smaller credit is granted.
 const CREDIT_BYTES_MIN: u64 = 64 << 10;
 
@@ -112,7 +114,9 @@ impl<E: Env> PoolService<E> {
             self.credits_due.notify_one();
         }
         let news = pool.tables.borrow().credits.news_of(handle).filter(|_| waits);
-        if let Some(news) = news {
+        if let Some(news) = news
+            && let Some(_place) = self.credit_polls.try_acquire()
+        {
             let _ = timeout(self.env.clock(), self.env.clock().now() + POLL, news.notified()).await;
         }
         let reply = pool.tables.borrow().credits.reply(handle);

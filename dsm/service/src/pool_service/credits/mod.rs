@@ -13,5 +13,6 @@ mod granting;
 mod recall;
 
 pub use book::{Book, CreditRecord, Embargo};
+pub(super) use granting::POLLS_MAX;
 pub use recall::Drained;
 pub(super) use recall::{recalling, to_keep};

@@ -15,7 +15,7 @@ use daos_dsm::{
 use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
 use uuid::Uuid;
 
-use super::{Embargo, book::Drawing};
+use super::{Book, Embargo, book::Drawing};
 use crate::{
     pool_service::{PoolService, command::Command, state::PoolState},
     quota_canaries::FORGOTTEN_CREDIT,
@@ -24,6 +24,8 @@ use crate::{
 
 /// How long a change of limits waits for a recall before its client has to ask again.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
+/// What one command may take of a vpool, with new chunks of the heap.
+const COMMAND_BYTES_MAX: u64 = 512 << 10;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// While this is kept, some containers have no credit and get none.
@@ -62,10 +64,7 @@ impl<E: Env> PoolService<E> {
         let margin = {
             let credits = &mut pool.tables.borrow_mut().credits;
             let Some(margin) = to_keep(credits.total(), room) else {
-                credits.recall_all();
-                credits.embargo.prolong(self.env.clock().now());
-                self.credits_due.notify_one();
-                return Err(recalling());
+                return Err(self.recall_all(credits));
             };
             // The vpool's room lacks what was spent already.
             credits.margins.least = credits.margins.least.min(margin.saturating_add(credits.margins.spent));
@@ -74,6 +73,25 @@ impl<E: Env> PoolService<E> {
         // Another leader may have granted more.
         self.leads_still().await?;
         Ok(margin)
+    }
+
+    /// Before records grow. On a lone engine they take the room of a vpool, which may be kept for credits.
+    pub(in crate::pool_service) fn spare_credits(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
+        let Some(room) = pool.rdb.room_beside_data()? else { return Ok(()) };
+        let (room, credits) = (room.saturating_sub(COMMAND_BYTES_MAX), &mut pool.tables.borrow_mut().credits);
+        if room < credits.total() {
+            return Err(self.recall_all(credits));
+        }
+        credits.margins.least = credits.margins.least.min(room.saturating_add(credits.margins.spent));
+        Ok(())
+    }
+
+    /// Recalls the credits of a pool for a change that needs their room. Returns what that change is told.
+    fn recall_all(&self, credits: &mut Book) -> Refusal {
+        credits.recall_all();
+        credits.embargo.prolong(self.env.clock().now());
+        self.credits_due.notify_one();
+        recalling()
     }
 
     /// Answers [`Question::Draw`](daos_dsm::rpc::target::Question::Draw).
