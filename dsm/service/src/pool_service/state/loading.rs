@@ -154,11 +154,11 @@ impl<E: Env> PoolState<E> {
             _ => accounts.load(POOL_ACCOUNT, table, name, value),
         });
         match counted.await {
-            // Only budgets need them here. The pool serves without a damaged one.
+            // Only budgets need them here. The pool serves without a damaged one, or one that awaits its repair.
             Err(refusal)
                 if matches!(
                     refusal.status,
-                    Status::CORRUPT | Status::BAD_CHECKSUM | Status::MEDIA_FAILED
+                    Status::CORRUPT | Status::BAD_CHECKSUM | Status::MEDIA_FAILED | Status::TRY_AGAIN
                 ) =>
             {
                 tracing::warn!(pool = %uuid, error = refusal.message, "an attribute cannot be read, so budgets count too little");
