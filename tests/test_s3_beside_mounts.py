@@ -277,3 +277,19 @@ def test_the_owner_of_a_home_can_read_all_of_it(gateway):
         assert status(NOBODY, "du -s .; { tar -cf - . || kill $$; } | wc -c") == 0
         assert status(NOBODY, "touch .daos-s3/planted") != 0
         assert status(4001, "ls .daos-s3") != 0
+
+
+def test_a_file_that_was_being_written_has_one_etag_in_a_snapshot(gateway, bucket, daos):
+    """Clients download in ranges with If-Match. With another ETag in each answer, they could never get that file."""
+    data = os.urandom(200_000)
+    with (
+        daos.connect(gateway.system.folder).pool("tank") as pool,
+        pool.open(bucket.name) as container,
+        container.mount().open("/log", "wb") as file,
+    ):
+        file.write(0, data)
+        assert bucket.head_object("log")["ETag"] != bucket.head_object("log")["ETag"]
+        gateway.system.run("daos", "container", "create-snap", "tank", bucket.name, "--snap", "monday")
+    past = Bucket(gateway.s3, f"{bucket.name}--monday")
+    (listed,) = past.list_objects_v2()["Contents"]
+    assert past.get("log", IfMatch=listed["ETag"]) == data

@@ -31,7 +31,7 @@ pub fn check_conditions(object: &Object, same: Validators<'_>, other: Validators
     if is_unchanged(object, same) == Some(false) {
         return Err(unmet("If-Match or If-Unmodified-Since"));
     }
-    if is_unchanged(object, other) == Some(true) && !object.inode.is_being_written() {
+    if is_unchanged(object, other) == Some(true) && object.is_settled {
         let mut error = error!(NotModified, "Not Modified");
         error.0.set_headers(headers([
             ("etag", &*format!("\"{}\"", object.record.etag)),

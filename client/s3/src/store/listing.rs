@@ -89,7 +89,9 @@ impl Level {
             let names: Vec<String> = names.filter(is_key).collect();
             let found = join_all(names.iter().map(|name| self.directory.describe(name.as_bytes()))).await;
             for (name, found) in names.into_iter().zip(found) {
-                let Some(mut object) = found?.and_then(|(inode, xattrs)| Object::new(inode, &xattrs)) else {
+                let Some(mut object) =
+                    found?.and_then(|(inode, xattrs)| Object::in_folder(&self.directory, inode, &xattrs))
+                else {
                     continue;
                 };
                 (

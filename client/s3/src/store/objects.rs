@@ -39,7 +39,8 @@ pub fn unmet(header: &str) -> Error {
 
 /// No ETag stands for the bytes of a file that is being written.
 pub fn check_settled(object: &Object) -> Result {
-    (!object.inode.is_being_written())
+    object
+        .is_settled
         .then_some(())
         .ok_or_else(|| error!(PreconditionFailed, "a program on a mount is writing the file"))
 }
@@ -148,7 +149,7 @@ pub async fn object_at(seen: &Seen, key: Key<'_>) -> Result<Option<Object>> {
                 .filter(|found| found.0.object == object.inode.object);
             let mut inode = object.inode;
             inode.size = exact.map_or(inode.size, |found| found.0.size);
-            Ok(Object::new(inode, &seen.xattrs()?))
+            Ok(Object::in_folder(seen.directory(), inode, &seen.xattrs()?))
         }
         object => Ok(object),
     }

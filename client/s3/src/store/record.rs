@@ -14,7 +14,7 @@ use daos::{
 use s3s::crypto::{Checksum as _, Md5};
 use serde::{Deserialize, Serialize};
 
-use super::{Seen, key::is_plain};
+use super::{Directory, Seen, key::is_plain};
 use crate::{
     checksums::{Checksum, hex},
     errors::Result,
@@ -194,6 +194,8 @@ fn unique_id() -> String {
 pub struct Object {
     pub inode: Inode,
     pub record: Record,
+    /// Its ETag stands for its bytes.
+    pub is_settled: bool,
 }
 
 impl Object {
@@ -210,7 +212,18 @@ impl Object {
             Kind::File => record.fitted(&inode),
             _ => return None,
         };
-        Some(Self { inode, record })
+        Some(Self { is_settled: !inode.is_being_written(), inode, record })
+    }
+
+    /// The same for an entry of `folder`. In a snapshot a file that was being written has one ETag, since its bytes stay.
+    pub fn in_folder(folder: &Directory, inode: Inode, xattrs: &ExtendedAttributes) -> Option<Self> {
+        let mut object = Self::new(inode, xattrs)?;
+        if let Some(epoch) = folder.read_at().filter(|_| !object.is_settled) {
+            let state = [&object.inode.object.to_bytes()[..], &epoch.0.to_le_bytes()];
+            object.record.etag = format!("{}-1", hex(&Md5::checksum(&state.concat())));
+            object.is_settled = true;
+        }
+        Some(object)
     }
 
     pub fn of(seen: &Seen) -> Result<Option<Self>> {
