@@ -260,7 +260,7 @@ fn attributes_recall_a_credit_before_they_take_its_room() {
         for round in 0.. {
             match tell(2 * round, ask).await {
                 0 => panic!("no credit"),
-                ..700_000 => break,
+                1..700_000 => break,
                 _ => tell(2 * round + 1, CreditVerb::Release).await,
             };
             file.write_at(round * MIB as u64, &vec![1; MIB]).await.expect("written");
