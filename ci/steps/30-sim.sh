@@ -58,6 +58,8 @@ for part in ${1:-engine cluster membership mounts history accounting rogue disks
         sim --mounts --seeds "$(extent 1 4)" --twice
         for canary in $(extent "unrecalled-lease early-rename" all); do sim --mounts --seeds 300 --canary "$canary"; done
         sim --filling --seeds "$(extent 7 100)"
+        # Vpools on another engine than the leader have to draw on credits under a quota.
+        sim --filling --seed 29722018
         sim --filling --seeds 100 --canary
         ;;
     history)

@@ -87,6 +87,7 @@ pub(crate) use targets::{Reach, Targets};
 
 use calls::Calls;
 use command::Command;
+use credits::for_vpool;
 use state::{Owner, PoolState, Removal};
 use turns::Turns;
 use waits::Waits;
@@ -372,21 +373,21 @@ impl<E: Env> PoolService<E> {
             }
             Question::Allowance { pool, container, asker } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
-                self.renew_allowances(&pool, container, asker, None).await?;
+                self.renew_allowances(&pool, container, asker, None).await.map_err(for_vpool)?;
                 Ok(Advice::Granted)
             }
             Question::Loan { pool, container, asker, cost } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
-                self.renew_allowances(&pool, container, asker, Some(cost)).await?;
+                self.renew_allowances(&pool, container, asker, Some(cost)).await.map_err(for_vpool)?;
                 Ok(Advice::Granted)
             }
             Question::Margin { pool, room } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
-                self.lower_margin(&pool, room).await.map(Advice::Margin)
+                self.lower_margin(&pool, room).await.map(Advice::Margin).map_err(for_vpool)
             }
             Question::Draw { pool, handle, draw } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
-                self.draw(&pool, handle, draw).await.map(Advice::Drawn)
+                self.draw(&pool, handle, draw).await.map(Advice::Drawn).map_err(for_vpool)
             }
             // It is being opened again. Its containers must not pass for destroyed.
             Question::Closed { pool, .. } if self.broken.borrow().contains_key(&pool) => {

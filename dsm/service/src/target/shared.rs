@@ -111,7 +111,18 @@ impl<E: Env> Shared<E> {
             Some(links) => links.place_of_question(&question).await?,
             None => None,
         };
-        (self.ask)(question).await
+        let is_about_room = matches!(
+            question,
+            Question::Allowance { .. }
+                | Question::Loan { .. }
+                | Question::Margin { .. }
+                | Question::Draw { .. }
+        );
+        (self.ask)(question).await.map_err(|refusal| match refusal.status {
+            // Credits are being recalled.
+            Status::IN_USE if is_about_room => Refusal::new(Status::TRY_AGAIN, refusal.message),
+            _ => refusal,
+        })
     }
 
     /// See [`Host::notify`](super::Host::notify).

@@ -15,4 +15,4 @@ mod recall;
 pub use book::{Book, CreditRecord, Embargo};
 pub(super) use granting::POLLS_MAX;
 pub use recall::Drained;
-pub(super) use recall::{recalling, to_keep};
+pub(super) use recall::{for_vpool, recalling, to_keep};

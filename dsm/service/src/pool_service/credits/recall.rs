@@ -45,6 +45,12 @@ pub(in crate::pool_service) fn recalling() -> Refusal {
     )
 }
 
+/// The refusal of a vpool's question. Another engine repeats a question after TRY_AGAIN, and its gathered changes would wait for
+/// their own recall. So a recall travels as IN_USE.
+pub(in crate::pool_service) fn for_vpool(refusal: Refusal) -> Refusal {
+    if refusal == recalling() { Refusal::new(Status::IN_USE, refusal.message) } else { refusal }
+}
+
 /// What to keep for `credited` bytes of credits where `room` is free: half of that, and the credits in any case.
 /// `None`: they leave too little for other changes.
 pub(in crate::pool_service) fn to_keep(credited: u64, room: u64) -> Option<u64> {
