@@ -5,6 +5,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 use daos_dsm::{
     client::ObjectAddress,
     rpc::{
+        control::PropertiesSet,
         credits::{CreditRequest, CreditVerb, POLL},
         object::{EPOCH_NOW, flags},
     },
@@ -243,6 +244,23 @@ fn two_writes_that_wait_for_the_same_store_both_go_on() {
         mount.close(&file).await.and(mount.end().await).expect("stored");
         assert_eq!(tree.fs.stat("/file").await.expect("there").size, (6 << 20) + 100);
     });
+}
+
+/// A vpool on another engine than the leader repeated its question during a recall, and never drew. Its holder was evicted.
+#[test]
+fn vpools_of_all_engines_draw_on_a_credit_under_a_quota() {
+    let cluster = Cluster::sized(3, 3, true, 8 * SMALL_POOL_BYTES);
+    let began = cluster.sim.elapsed();
+    let (size, error) = cluster.run(&cluster.client(), |tree| async move {
+        let set = PropertiesSet { quota: Some(32 << 20), ..PropertiesSet::default() };
+        tree.container.properties_set(&set).await.expect("a quota");
+        assert!(hoard(&tree).await > 4 * MIB as u64);
+        let stop = CreditRequest { number: 2, verb: CreditVerb::Stop };
+        tree.container.credit(stop).await.expect("an answer");
+        tree.container.as_gathered(fill(&tree, "/file")).await
+    });
+    assert!(error.errno() == Status::NO_SPACE.0 && size > 30 * MIB, "{error} after {size} bytes");
+    assert!(cluster.sim.elapsed() - began < Duration::from_secs(9), "no question waits for its time limit");
 }
 
 /// On a lone engine the metadata lies in a vpool. Attributes took the room that was kept there for a mount.
