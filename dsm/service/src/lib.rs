@@ -31,6 +31,7 @@ mod system;
 pub mod table;
 mod target;
 pub mod timeout_canaries;
+mod user_places;
 pub mod wait_canaries;
 
 pub use daos_vos::DiskAlarm;

@@ -554,6 +554,8 @@ pub enum Question {
         handle: Uuid,
         /// The change.
         draw: Draw,
+        /// It has found no other room, so a credit whose holder still gathers is recalled.
+        insists: bool,
     },
 }
 
@@ -570,7 +572,7 @@ pub enum Advice {
     Closed(Vec<Uuid>),
     /// The bytes to keep free from now on.
     Margin(u64),
-    /// Whether the handle's credit has paid. If not, the handle has none.
+    /// Whether the handle's credit has paid. If not, and the question insists, the handle has none.
     Drawn(bool),
 }
 

@@ -385,9 +385,9 @@ impl<E: Env> PoolService<E> {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
                 self.lower_margin(&pool, room).await.map(Advice::Margin).map_err(for_vpool)
             }
-            Question::Draw { pool, handle, draw } => {
+            Question::Draw { pool, handle, draw, insists } => {
                 let pool = self.pools.borrow().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
-                self.draw(&pool, handle, draw).await.map(Advice::Drawn).map_err(for_vpool)
+                self.draw(&pool, handle, draw, insists).await.map(Advice::Drawn).map_err(for_vpool)
             }
             // It is being opened again. Its containers must not pass for destroyed.
             Question::Closed { pool, .. } if self.broken.borrow().contains_key(&pool) => {

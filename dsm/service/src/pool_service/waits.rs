@@ -5,24 +5,20 @@
 //! * A request waits for a time, or for its turn, in its user's own place at the leader. That wait ends with its caller.
 //! * An order that was sent keeps its user's place until it has ended. A caller that gives up early gains no further one.
 
-use std::{
-    cell::RefCell,
-    collections::BTreeMap,
-    pin::pin,
-    rc::{Rc, Weak},
-    time::Duration,
-};
+use std::{pin::pin, time::Duration};
 
 use daos_dsm::access::Capabilities;
 use daos_xstream::{
     Clock, Env,
     rpc::{BulkRoom, Responder, Status},
-    sync::{Permit, Semaphore},
+    sync::Permit,
     timeout,
 };
 
 use super::{Ask, PoolService, state::PoolState};
-use crate::{refusal::Refusal, target::check_awaited, wait_canaries::UNLIMITED_WAITS};
+use crate::{
+    refusal::Refusal, target::check_awaited, user_places::UserPlaces, wait_canaries::UNLIMITED_WAITS,
+};
 
 /// Requests of one user that have slow orders at the targets.
 const SLOW_ORDERS_MAX: usize = 4;
@@ -33,27 +29,11 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How often a request that waits checks that its caller still does.
 const CALLER_CHECK: Duration = Duration::from_millis(250);
 
-/// The same number of places for each user. A user has an entry while a request holds or awaits one.
-#[derive(Default)]
-struct Places(RefCell<BTreeMap<u32, Weak<Semaphore>>>);
-
-impl Places {
-    fn of(&self, uid: u32, count: usize) -> Rc<Semaphore> {
-        let mut users = self.0.borrow_mut();
-        users.get(&uid).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let places = Semaphore::new(count);
-            users.retain(|_, other| other.strong_count() > 0);
-            users.insert(uid, Rc::downgrade(&places));
-            places
-        })
-    }
-}
-
 /// The places of all users.
 #[derive(Default)]
 pub(super) struct Waits {
-    slow_orders: Places,
-    management: Places,
+    slow_orders: UserPlaces,
+    management: UserPlaces,
 }
 
 impl<E: Env> PoolService<E> {

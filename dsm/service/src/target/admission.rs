@@ -1,14 +1,20 @@
 //! The admission of a change: under the quotas of its container, and beside the margin of its vpool.
 //!
-//! # Invariant
+//! # Invariants
 //!
-//! * A gathered change is admitted like any other. It draws on its handle's credit only after that has failed.
+//! * A gathered change is admitted like any other. It draws on its handle's credit only if that fails, or waits for a quota.
+//! * A mount that stores for a recall never waits for a quota. That may take an aggregation, and the mount would be evicted.
+
+use std::time::Duration;
 
 use daos_dsm::rpc::{credits::Draw, object::CallNumber};
-use daos_xstream::{Env, rpc::Responder};
+use daos_xstream::{Clock, Either, Env, race, rpc::Responder};
 
-use super::{Handle, allowance::Pending, cost::Change, margin::Taken, object::ObjectService};
-use crate::refusal::Refusal;
+use super::{Handle, allowance::Pending, check_awaited, cost::Change, margin::Taken, object::ObjectService};
+use crate::{refusal::Refusal, wait_canaries::LOAN_BEFORE_CREDIT};
+
+/// How often a gathered change that waits for a quota asks whether its mount has stopped gathering.
+const DRAW_AGAIN: Duration = Duration::from_millis(500);
 
 /// A change that is admitted, and has not ended.
 pub(super) struct Admitted {
@@ -39,22 +45,59 @@ impl<E: Env> ObjectService<E> {
         responder: &Responder<E>,
     ) -> Result<Admitted, Refusal> {
         let (shared, pool, bytes) = (&self.target.shared, handle.pool, change.room());
+        let may_draw =
+            handle.margin.is_kept() && change.is_gathered() && !self.env.has_defect(LOAN_BEFORE_CREDIT);
         let ordinary = async {
             // The quota first: what it refuses must not lower the margin.
-            let charged = self.charge(handle, call, change, responder).await?;
+            let drawn = async {
+                match may_draw {
+                    true => Box::pin(self.draw_once_stopped(handle, call, change, responder)).await,
+                    false => std::future::pending().await,
+                }
+            };
+            let charged = match race(self.charge(handle, call, change, responder), drawn).await {
+                Either::First(charged) => charged?,
+                Either::Second(drawn) => return drawn,
+            };
             let room = handle.margin.take(shared, (pool, handle.container.pool()), bytes).await?;
             Ok(Admitted { _charged: charged, _room: room })
         };
         match ordinary.await {
             Err(refusal) if change.is_gathered() => {
-                let ordinal = self.target.siblings.ordinal(pool);
-                let call = call.map(|call| ((ordinal, call.client, call.slot), call.number));
                 // A count must see it from before the question on.
                 let charged = Some(handle.allowance.pending(change));
-                let drawn = handle.margin.draw(shared, (pool, handle.uuid), Draw { bytes, call }, refusal);
+                let draw = self.draw_of(handle, call, change);
+                let drawn = handle.margin.draw(shared, (pool, handle.uuid), draw, refusal);
                 Ok(Admitted { _charged: charged, _room: Box::pin(drawn).await? })
             }
             admitted => admitted,
         }
+    }
+
+    /// Admits a gathered change as soon as its mount has stopped gathering. It recalls no credit.
+    async fn draw_once_stopped(
+        &self,
+        handle: &Handle<E>,
+        call: Option<CallNumber>,
+        change: Change<'_, '_>,
+        responder: &Responder<E>,
+    ) -> Result<Admitted, Refusal> {
+        let (draw, clock) = (self.draw_of(handle, call, change), self.env.clock());
+        loop {
+            let charged = Some(handle.allowance.pending(change));
+            let drawn =
+                handle.margin.ask_to_draw(&self.target.shared, (handle.pool, handle.uuid), draw, false);
+            if let Ok(Some(room)) = drawn.await {
+                return Ok(Admitted { _charged: charged, _room: room });
+            }
+            drop(charged);
+            clock.sleep_until(clock.now() + DRAW_AGAIN).await;
+            check_awaited(&self.env, responder)?;
+        }
+    }
+
+    fn draw_of(&self, handle: &Handle<E>, call: Option<CallNumber>, change: Change<'_, '_>) -> Draw {
+        let ordinal = self.target.siblings.ordinal(handle.pool);
+        Draw { bytes: change.room(), call: call.map(|call| ((ordinal, call.client, call.slot), call.number)) }
     }
 }

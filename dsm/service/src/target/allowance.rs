@@ -53,10 +53,10 @@ enum Asker {
 pub(super) struct Allowance {
     left: Cell<Left>,
     pending_bytes: Cell<u64>,
-    /// One change at a time asks for a loan.
+    /// One change at a time asks for more.
     turn: Rc<Semaphore>,
     asker: Cell<Asker>,
-    /// Loans that were asked for.
+    /// Questions that were asked.
     questions: Cell<u64>,
     /// The last one that was refused: its number, its cost, and the answer.
     refused: RefCell<Option<(u64, Cost, Refusal)>>,
@@ -145,7 +145,7 @@ impl Allowance {
         }
     }
 
-    /// Asks for a loan in turn. `None`: the allowance has changed, and the change is not charged yet.
+    /// Asks for more in turn. `None`: the allowance has changed, and the change is not charged yet.
     async fn borrow(
         self: &Rc<Self>,
         change: Change<'_, '_>,
@@ -251,17 +251,15 @@ impl<E: Env> ObjectService<E> {
         }
         while !allowance.take(change) {
             let asker = self.target.siblings.ordinal(pool);
-            let ask = async |question| self.target.shared.ask(question).await.map(drop);
-            let asked = match allowance.left.get() {
-                Left::Hard(_) => {
-                    let ask = async |cost| {
-                        check_awaited(&self.env, responder)?;
-                        ask(Question::Loan { pool, container, asker, cost }).await
-                    };
-                    Box::pin(allowance.borrow(change, ask)).await
-                }
-                _ => ask(Question::Allowance { pool, container, asker }).await.map(|()| None),
+            let ask = async |cost| {
+                check_awaited(&self.env, responder)?;
+                let question = match allowance.left.get() {
+                    Left::Hard(_) => Question::Loan { pool, container, asker, cost },
+                    _ => Question::Allowance { pool, container, asker },
+                };
+                self.target.shared.ask_for_room(handle.uid, question).await
             };
+            let asked = Box::pin(allowance.borrow(change, ask)).await;
             check_awaited(&self.env, responder)?;
             handle.check_open().map_err(|(status, text)| Refusal::new(status, text))?;
             if let Some(call) = call

@@ -175,12 +175,22 @@ impl SpaceMargin {
         if !self.is_kept() || !matches!(refusal.status, Status::TRY_AGAIN | Status::NO_SPACE) {
             return Err(refusal);
         }
+        self.ask_to_draw(shared, (pool, handle), draw, true).await?.ok_or(refusal)
+    }
+
+    /// Admits a gathered change if the credit of its handle pays for it. One that `insists` has the credit recalled, if need be.
+    pub async fn ask_to_draw<E: Env>(
+        self: &Rc<Self>,
+        shared: &Shared<E>,
+        (pool, handle): (Uuid, Uuid),
+        draw: Draw,
+        insists: bool,
+    ) -> Result<Option<Taken>, Refusal> {
         // Before the question: the credit may end before the answer is here.
         let taken = self.taken(draw.bytes);
         self.unchecked.set(0);
-        match shared.ask(Question::Draw { pool, handle, draw }).await.map_err(for_now)? {
-            Advice::Drawn(true) => Ok(taken),
-            Advice::Drawn(false) => Err(refusal),
+        match shared.ask(Question::Draw { pool, handle, draw, insists }).await.map_err(for_now)? {
+            Advice::Drawn(is_paid) => Ok(is_paid.then_some(taken)),
             other => Err(misunderstood(&other)),
         }
     }

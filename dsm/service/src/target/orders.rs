@@ -18,6 +18,7 @@ use super::{
 use crate::{
     rdb::is_reserved,
     refusal::{Refusal, reserved},
+    wait_canaries::SLOW_AGGREGATION,
 };
 
 /// How long transactions may take to end whose container is to be destroyed. They end at once, unless media have failed.
@@ -295,6 +296,12 @@ impl<E: Env> Target<E> {
     async fn await_aging(&self, aged: impl Future<Output = Result<(), Refusal>>) -> Result<(), Refusal> {
         let clock = self.env.clock();
         let late = |_| Refusal::new(Status::TRY_AGAIN, "history is still being aggregated");
+        let aged = async {
+            if self.env.has_defect(SLOW_AGGREGATION) {
+                std::future::pending::<()>().await;
+            }
+            aged.await
+        };
         timeout(clock, clock.now() + AGING_MAX, aged).await.map_err(late)?
     }
 

@@ -8,6 +8,7 @@ use daos_vos::{MediaKind, PageCache};
 use daos_xstream::{
     Class, Clock, Defect, Env, Spawn, Time,
     rpc::Status,
+    spawn_joined,
     sync::Semaphore,
     telemetry::{Counter, Metrics},
     timeout,
@@ -20,12 +21,14 @@ use super::{
     fair::{FairShares, Meters},
     misunderstood,
 };
-use crate::{engines::Engines, refusal::Refusal};
+use crate::{engines::Engines, refusal::Refusal, user_places::UserPlaces, wait_canaries::UNLIMITED_WAITS};
 
 /// A target goes on announcing a write whose attempt is over.
 const LATE_ANNOUNCEMENT: Defect = Defect::Named("late-announcement");
 /// How soon a notice is repeated that has not arrived.
 const NOTICE_AGAIN: Duration = Duration::from_millis(500);
+/// Questions about the quotas of one user's containers that are under way.
+const QUOTA_QUESTIONS_MAX: usize = 8;
 
 /// An answer of the services that is under way.
 pub type Asking = Pin<Box<dyn Future<Output = Result<Advice, Refusal>>>>;
@@ -57,6 +60,7 @@ pub(super) struct Shared<E: Env> {
     /// Holds the resident pages of all vpools.
     pub cache: PageCache,
     ask: Ask,
+    quota_questions: UserPlaces,
     pub clock: EpochClock,
     pub traffic: Traffic,
     pub shares: Rc<FairShares<E>>,
@@ -88,6 +92,7 @@ impl<E: Env> Shared<E> {
             media,
             cache: PageCache::new(memory_bytes.max(PageCache::BYTES_MIN)),
             ask,
+            quota_questions: UserPlaces::default(),
             clock: EpochClock::default(),
             // A world without metrics counts into the void.
             traffic: Traffic::new(
@@ -123,6 +128,22 @@ impl<E: Env> Shared<E> {
             Status::IN_USE if is_about_room => Refusal::new(Status::TRY_AGAIN, refusal.message),
             _ => refusal,
         })
+    }
+
+    /// Asks for room under a quota, in one of the user's places. Root needs none, since its mounts serve all users.
+    ///
+    /// The place stays taken until the answer comes, also if the caller gives up.
+    pub async fn ask_for_room(self: &Rc<Self>, uid: Option<u32>, question: Question) -> Result<(), Refusal> {
+        let place = match uid.filter(|uid| *uid != 0 && !self.env.has_defect(UNLIMITED_WAITS)) {
+            Some(uid) => Some(self.quota_questions.of(uid, QUOTA_QUESTIONS_MAX).acquire().await),
+            None => None,
+        };
+        let shared = self.clone();
+        let asked = spawn_joined(self.env.scheduler(), Class::Foreground, "ask for room", async move {
+            let _place = place;
+            shared.ask(question).await.map(drop)
+        });
+        asked.await.unwrap_or_else(|_| Err(Status::TRY_AGAIN.into()))
     }
 
     /// See [`Host::notify`](super::Host::notify).

@@ -4,21 +4,26 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::{
     access::Capabilities,
-    client::{ContainerHandle, OpenOptions, PoolHandle, PoolSpec, Service},
+    client::{ContainerHandle, DsmError, OpenOptions, PoolHandle, PoolSpec, Service},
     rpc::{
         container,
         control::{self, ContainerProperties, EpochRequest, PropertiesSet, Schedule},
+        credits::{CreditRequest, CreditVerb},
         management, module,
-        object::EPOCH_NOW,
+        object::{EPOCH_NOW, flags},
+        quotas::{QuotaChange, QuotaLimit, QuotaSubject, SubjectName},
     },
 };
 use daos_dsm_service::{
     Access, Gate, Gates, Handle, Work,
-    wait_canaries::{GREEDY_SCHEDULES, SHARED_PLACES, UNLIMITED_WAITS, WAITING_TARGETS},
+    wait_canaries::{
+        GREEDY_SCHEDULES, LOAN_BEFORE_CREDIT, SHARED_PLACES, SLOW_AGGREGATION, UNLIMITED_WAITS,
+        WAITING_TARGETS,
+    },
 };
 use daos_types::Epoch;
 use daos_xstream::{
-    Class, Clock, Defect, Env, RemoteBuffer, Spawn, join_all,
+    Class, Clock, Defect, Env, IoBuffer, RemoteBuffer, Spawn, both, join_all,
     rpc::{Call, Endpoint, EndpointConfig, Opcode, Responder, Status},
     sync::Notify,
     timeout,
@@ -28,7 +33,7 @@ use uuid::Uuid;
 use zerocopy::IntoBytes;
 
 use crate::{
-    common::{Cluster, label, name, transactional},
+    common::{Cluster, array, at, label, name, transactional},
     several::{CORES, Engines},
 };
 
@@ -212,6 +217,99 @@ fn orders_that_wait_for_a_mount_leave_places_for_others_and_end_with_their_calle
             let left: usize = system.0.engines.iter().map(open).sum();
             assert!(left < 4, "{left} requests are left");
         }
+    }
+}
+
+/// Writes so many pieces of 1 MiB to the first vpool.
+async fn write_pieces(handle: &ContainerHandle<SimEnv>, count: u64) -> Result<(), DsmError> {
+    for piece in 0..count {
+        let data = IoBuffer::copy_of(&vec![7; 1 << 20]);
+        handle
+            .objects()
+            .write(at(0, array(1)), EPOCH_NOW, flags::LAST_WINS, None, piece << 20, data)
+            .await
+            .1?;
+    }
+    Ok(())
+}
+
+impl Shared {
+    /// Has Alice write to so many further containers, whose quota is used up. Their history is slow to give way.
+    fn overfill(&self, count: u32) {
+        self.0.sim.plant(SLOW_AGGREGATION);
+        let node = process_of(&self.0.sim, ALICE);
+        let service = self.0.client(&node.env(0));
+        node.env(0).scheduler().spawn(Class::Foreground, "overfill", async move {
+            let pool = connect(&service).await;
+            let fill = async |number| {
+                let (text, quota) = (format!("full{number}"), 4096);
+                let properties = ContainerProperties { quota, ..ContainerProperties::default() };
+                pool.container_create(Some(label(&text)), properties, None).await.expect("made");
+                let handle = pool.container_open(name(&text), OpenOptions::WRITE).await.expect("opened");
+                for piece in 0..3 {
+                    let (data, place) = (IoBuffer::copy_of(&[7; 8192]), at(0, array(1)));
+                    let _ = handle
+                        .objects()
+                        .write(place, EPOCH_NOW, flags::LAST_WINS, None, piece << 13, data)
+                        .await;
+                }
+            };
+            join_all((0..count).map(fill)).await;
+        });
+        self.rest(3000);
+    }
+
+    fn set_quota(&self, uid: u32, bytes: u64) {
+        self.run(0, async move |service, _| {
+            let change = QuotaChange { bytes: Some(QuotaLimit::AtMost(bytes)), ..QuotaChange::default() };
+            let subject = SubjectName::Subject(QuotaSubject::User(uid));
+            service.quota_set(name("tank"), subject, change).await.expect("set");
+        });
+    }
+}
+
+/// The stores of a recalled mount waited for a loan, behind the aggregation of another container of its owner. It was evicted.
+#[test]
+fn a_mount_that_has_stopped_gathering_waits_for_no_aggregation() {
+    for (defects, is_stored) in [(&[][..], true), (&[LOAN_BEFORE_CREDIT], false)] {
+        let system = Shared::new(defects);
+        system.set_quota(ALICE, 64 << 20);
+        let node = process_of(&system.0.sim, ALICE);
+        let service = system.0.client(&node.env(0));
+        let holder = system.0.sim.block_on(&node, |_| async move {
+            let (handle, verb) =
+                (open(&service, ALICE).await, CreditVerb::Ask { least: 0, wanted: u64::MAX });
+            let credit = handle.credit(CreditRequest { number: 1, verb }).await.expect("an answer");
+            assert!(credit.is_some_and(|credit| credit.bytes > 8 << 20), "{credit:?}");
+            handle
+        });
+        let holder = holder.expect("it ends");
+        system.overfill(1);
+        let stored = system.0.sim.block_on(&node, |env| async move {
+            // The loan of its vpool is used up while the mount still gathers.
+            let clock = env.clock();
+            let stop = async {
+                clock.sleep_until(clock.now() + 2 * SOON).await;
+                holder.credit(CreditRequest { number: 2, verb: CreditVerb::Stop }).await.expect("an answer");
+            };
+            let store = timeout(clock, clock.now() + 6 * SOON, holder.as_gathered(write_pieces(&holder, 8)));
+            both(store, stop).await.0
+        });
+        assert_eq!(stored.expect("it ends").ok(), is_stored.then_some(Ok(())), "{defects:?}");
+    }
+}
+
+#[test]
+fn a_user_with_many_full_containers_leaves_places_for_the_quotas_of_others() {
+    for (defects, is_served) in [(&[][..], true), (&[UNLIMITED_WAITS], false)] {
+        let system = Shared::new(defects);
+        system.set_quota(BOB, 16 << 20);
+        system.overfill(70);
+        let written = system.run(BOB, async |service, env| {
+            let (handle, clock) = (open(&service, BOB).await, env.clock());
+            timeout(clock, clock.now() + SOON, write_pieces(&handle, 1)).await
+        });
+        assert_eq!(written.ok(), is_served.then_some(Ok(())), "{defects:?}");
     }
 }
 

@@ -106,10 +106,12 @@ impl<E: Env> PoolService<E> {
         pool: &PoolState<E>,
         handle: Uuid,
         draw: Draw,
+        insists: bool,
     ) -> Result<bool, Refusal> {
         let drawing = pool.tables.borrow_mut().credits.draw(handle, draw);
         match drawing {
             Drawing::Paid => Ok(true),
+            _ if !insists => Ok(false),
             Drawing::NoCredit => self.leads_still().await.map(|()| false),
             Drawing::NotStopped => {
                 pool.tables.borrow_mut().credits.recall(handle);
