@@ -10,7 +10,7 @@ use daos_dsm::{
     client::{ObjectIo, OpenOptions, PoolSpec},
     rpc::{
         control::ContainerProperties,
-        object::{EPOCH_NOW, UpdateRecord, flags},
+        object::{EPOCH_NOW, UpdateRecord, Watched, flags},
     },
 };
 use daos_xstream::{
@@ -300,4 +300,40 @@ fn administrators_see_the_busiest_users_and_containers() {
     assert!((15_000_000..25_000_000).contains(&of_alice.written_bytes), "{of_alice:?}");
     assert!(of_alice.queued > 0 && of_bob.queued == 0 && of_bob.calls > 0, "{top:?}");
     assert_eq!((top.silent_targets, top.measuring_targets), (0, 0));
+}
+
+/// Whether Alice keeps 1 MiB of watches while `uid` begins 6 MiB in the same vpool, spread over twelve containers.
+fn keeps_watches_beside(uid: u32) -> bool {
+    let cluster = Cluster::with(1, Config::default());
+    cluster.run(&process_of(&cluster, ALICE), async |client| {
+        let acl = Some("A::OWNER@:rw A::EVERYONE@:rc".parse().expect("a list"));
+        let spec = PoolSpec { label: Some(label("tank")), bytes: 1 << 30, acl, ..PoolSpec::default() };
+        client.service.pool_create(&spec).await.expect("a pool");
+    });
+    let watch = |uid, container: String, count| {
+        cluster.run(&process_of(&cluster, uid), async move |client| {
+            let rights = Capabilities::READ.with(Capabilities::CREATE_CONTAINER);
+            let pool = client.service.pool_connect(name("tank"), rights).await.expect("connected");
+            if pool.container_open(name(&container), OpenOptions::READ).await.is_err() {
+                let made =
+                    pool.container_create(Some(label(&container)), ContainerProperties::default(), None);
+                made.await.expect("made");
+            }
+            let handle = pool.container_open(name(&container), OpenOptions::READ).await.expect("opened");
+            let (io, key, mut stamps) = (handle.objects(), Watched::Key(vec![0; 2400]), Vec::new());
+            for number in 1..=count {
+                stamps.push(io.begin_watch(at(0, kv(number)), &key).await.expect("begun"));
+            }
+            stamps
+        })
+    };
+    let before = watch(ALICE, "own".to_owned(), 200);
+    (0..12).for_each(|number| drop(watch(uid, format!("flood{number}"), 100)));
+    watch(ALICE, "own".to_owned(), 200) == before
+}
+
+/// Each container had a share of the watches, as only those of root still have.
+#[test]
+fn a_user_with_many_containers_breaks_no_watches_of_others() {
+    assert_eq!([BOB, 0].map(keeps_watches_beside), [true, false]);
 }

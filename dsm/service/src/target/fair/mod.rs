@@ -48,10 +48,17 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(1);
 pub(super) type Tenant<E> = scheduler::Tenant<Queued<E>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum TenantName {
+pub(super) enum TenantName {
     User(u32),
     /// With its pool.
     Container(Uuid, Uuid),
+}
+
+impl TenantName {
+    /// The tenant of a handle that `uid` has opened.
+    pub fn of(uid: Option<u32>, pool: Uuid, container: Uuid) -> Self {
+        uid.filter(|uid| *uid != 0).map_or(Self::Container(pool, container), Self::User)
+    }
 }
 
 /// A request that waits for its turn.
@@ -89,8 +96,7 @@ impl<E: Env> FairShares<E> {
 
     /// The tenant of a new handle.
     pub fn tenant_of(&self, info: &HandleInfo) -> Rc<Tenant<E>> {
-        let user = info.uid.filter(|uid| *uid != 0);
-        let name = user.map_or(TenantName::Container(info.pool, info.container), TenantName::User);
+        let name = TenantName::of(info.uid, info.pool, info.container);
         let mut tenants = self.tenants.borrow_mut();
         tenants.get(&name).and_then(Weak::upgrade).unwrap_or_else(|| {
             if tenants.len() >= self.sweep_at.get() {

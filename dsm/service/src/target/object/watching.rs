@@ -19,9 +19,12 @@ use uuid::Uuid;
 use super::{Handle, ObjectService, Waiting, check_permitted, transacting::unless_transactional};
 use crate::{
     refusal::Refusal,
-    target::transaction::{
-        holds::HoldKey,
-        watches::{WatchKey, to_hold},
+    target::{
+        fair::TenantName,
+        transaction::{
+            holds::HoldKey,
+            watches::{WatchKey, to_hold},
+        },
     },
 };
 
@@ -74,7 +77,10 @@ impl<E: Env> ObjectService<E> {
         if procedure == object_procedure::WATCH {
             let (object, watched) = parse_watch(body)?;
             let key = (container, object, watched);
-            return Ok(held(&key).unwrap_or_else(|| Outcome::Begun(own.watches.begin(key, self.env.rng()))));
+            let tenant = TenantName::of(handle.uid, handle.pool, container);
+            return Ok(
+                held(&key).unwrap_or_else(|| Outcome::Begun(own.watches.begin(key, tenant, self.env.rng())))
+            );
         }
         for stamp in parse_stamps(body)? {
             if let Some(waits) = held(&own.watches.key_of(container, stamp)?) {

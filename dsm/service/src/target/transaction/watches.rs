@@ -7,6 +7,7 @@
 //! * A watch is forgotten in the step that changes its key. It may be forgotten sooner, which only restarts a transaction.
 //! * No stamp is given twice. Each opening of a vpool begins at a random one.
 //! * All transactions that read a key share its watch. So nobody has to end one.
+//! * Each tenant that has read a key has a claim on its watch, and pays for it in full. A watch gives way only with its last claim.
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,26 +20,37 @@ use daos_xstream::{Rng, rpc::Status};
 use uuid::Uuid;
 
 use super::holds::{HoldKey, hold_key};
-use crate::{refusal::Refusal, target::settling::Part};
+use crate::{
+    refusal::Refusal,
+    target::{fair::TenantName, settling::Part},
+};
 
-/// Memory for the watches of a vpool. The oldest of the container that has most give way, so no user restarts the transactions of all others.
+/// Memory for the watches of a vpool. The oldest claims of the tenant that has most give way, so no user restarts the transactions of all others.
 const BYTES_MAX: usize = 4 << 20;
-/// What a watch takes beside its key.
+/// What a claim and its watch take beside the key.
 const WATCH_BYTES: usize = 200;
 
 /// Container, object, and what is watched there.
 pub(in crate::target) type WatchKey = (Uuid, ObjectId, Watched);
 
+struct Watch {
+    key: WatchKey,
+    /// Who has a claim on it. Never empty.
+    tenants: Vec<TenantName>,
+}
+
 /// The intact watches of one vpool.
 #[derive(Default)]
 pub(in crate::target) struct Watches {
     stamps: RefCell<BTreeMap<WatchKey, u64>>,
-    /// The same, by container and oldest first.
-    keys: RefCell<BTreeMap<(Uuid, u64), WatchKey>>,
-    /// The bytes of each container that has some.
-    shares: RefCell<BTreeMap<Uuid, usize>>,
+    /// The same, by container and stamp.
+    keys: RefCell<BTreeMap<(Uuid, u64), Watch>>,
+    /// The container of each claim, by tenant and oldest first.
+    claims: RefCell<BTreeMap<(TenantName, u64), Uuid>>,
+    /// The bytes of each tenant that has some.
+    shares: RefCell<BTreeMap<TenantName, usize>>,
     /// The same, smallest first.
-    by_size: RefCell<BTreeSet<(usize, Uuid)>>,
+    by_size: RefCell<BTreeSet<(usize, TenantName)>>,
     last: Cell<Option<u64>>,
     bytes: Cell<usize>,
 }
@@ -54,26 +66,52 @@ pub(in crate::target) fn to_hold((container, object, watched): &WatchKey) -> Hol
 
 impl Watches {
     /// The stamp of a watch, which begins now unless it is there.
-    pub fn begin(&self, key: WatchKey, rng: &impl Rng) -> u64 {
-        if let Some(stamp) = self.stamps.borrow().get(&key) {
-            return *stamp;
+    pub fn begin(&self, key: WatchKey, tenant: TenantName, rng: &impl Rng) -> u64 {
+        let present = || self.stamps.borrow().get(&key).copied();
+        if let Some(stamp) = present().filter(|stamp| self.claims.borrow().contains_key(&(tenant, *stamp))) {
+            return stamp;
         }
         while self.bytes.get() + bytes_of(&key) > BYTES_MAX {
-            let (_, largest) = *self.by_size.borrow().last().expect("only watches take bytes");
-            let oldest = self.keys.borrow().range((largest, 0)..).next().map(|(_, key)| key.clone());
-            self.forget(&oldest.expect("a share is made of watches"));
+            self.give_way();
         }
-        let stamp = self.last.get().unwrap_or_else(|| rng.next_u64() >> 1) + 1;
-        self.last.set(Some(stamp));
-        self.count(key.0, |bytes| bytes + bytes_of(&key));
-        self.stamps.borrow_mut().insert(key.clone(), stamp);
-        self.keys.borrow_mut().insert((key.0, stamp), key);
+        let stamp = present().unwrap_or_else(|| {
+            let stamp = self.last.get().unwrap_or_else(|| rng.next_u64() >> 1) + 1;
+            self.last.set(Some(stamp));
+            self.stamps.borrow_mut().insert(key.clone(), stamp);
+            stamp
+        });
+        self.count(tenant, |bytes| bytes + bytes_of(&key));
+        self.claims.borrow_mut().insert((tenant, stamp), key.0);
+        let mut keys = self.keys.borrow_mut();
+        let watch =
+            keys.entry((key.0, stamp)).or_insert_with(|| Watch { key, tenants: Vec::with_capacity(1) });
+        watch.tenants.push(tenant);
         stamp
+    }
+
+    /// Ends the oldest claim of the tenant that has most.
+    fn give_way(&self) {
+        let (_, largest) = *self.by_size.borrow().last().expect("only claims take bytes");
+        let oldest = self
+            .claims
+            .borrow()
+            .range((largest, 0)..)
+            .next()
+            .map(|((_, stamp), container)| (*container, *stamp));
+        let place = oldest.expect("a share is made of claims");
+        let mut keys = self.keys.borrow_mut();
+        let watch = keys.get_mut(&place).expect("a claim ends with its watch");
+        self.end_claim(largest, place.1, &watch.key);
+        watch.tenants.retain(|tenant| *tenant != largest);
+        if watch.tenants.is_empty() {
+            self.stamps.borrow_mut().remove(&watch.key);
+            keys.remove(&place);
+        }
     }
 
     /// What a watch is about. Refuses one that is broken.
     pub fn key_of(&self, container: Uuid, stamp: u64) -> Result<WatchKey, Refusal> {
-        let key = self.keys.borrow().get(&(container, stamp)).cloned();
+        let key = self.keys.borrow().get(&(container, stamp)).map(|watch| watch.key.clone());
         key.ok_or_else(|| Refusal::new(Status::CHANGED, "what the transaction has read may have changed"))
     }
 
@@ -91,7 +129,7 @@ impl Watches {
         }
         let Part::Key(key) = part else {
             while let Some(stamp) = self.first_of(container, object) {
-                let key = self.keys.borrow()[&(container, stamp)].clone();
+                let key = self.keys.borrow()[&(container, stamp)].key.clone();
                 self.forget(&key);
             }
             return;
@@ -110,19 +148,24 @@ impl Watches {
 
     fn forget(&self, key: &WatchKey) {
         if let Some(stamp) = self.stamps.borrow_mut().remove(key) {
-            self.keys.borrow_mut().remove(&(key.0, stamp));
-            self.count(key.0, |bytes| bytes - bytes_of(key));
+            let watch = self.keys.borrow_mut().remove(&(key.0, stamp)).expect("a stamp has its watch");
+            watch.tenants.into_iter().for_each(|tenant| self.end_claim(tenant, stamp, key));
         }
     }
 
-    /// Changes the bytes of a container, and those of all.
-    fn count(&self, container: Uuid, change: impl Fn(usize) -> usize) {
-        let (mut by_container, mut by_size) = (self.shares.borrow_mut(), self.by_size.borrow_mut());
-        let before = by_container.remove(&container).unwrap_or(0);
-        by_size.remove(&(before, container));
+    fn end_claim(&self, tenant: TenantName, stamp: u64, key: &WatchKey) {
+        self.claims.borrow_mut().remove(&(tenant, stamp));
+        self.count(tenant, |bytes| bytes - bytes_of(key));
+    }
+
+    /// Changes the bytes of a tenant, and those of all.
+    fn count(&self, tenant: TenantName, change: impl Fn(usize) -> usize) {
+        let (mut by_tenant, mut by_size) = (self.shares.borrow_mut(), self.by_size.borrow_mut());
+        let before = by_tenant.remove(&tenant).unwrap_or(0);
+        by_size.remove(&(before, tenant));
         if let after @ 1.. = change(before) {
-            by_container.insert(container, after);
-            by_size.insert((after, container));
+            by_tenant.insert(tenant, after);
+            by_size.insert((after, tenant));
         }
         self.bytes.update(change);
     }
@@ -136,6 +179,8 @@ mod tests {
     use super::*;
 
     const CONTAINER: Uuid = Uuid::from_u128(1);
+    const USER: TenantName = TenantName::User(1);
+    const OTHER: TenantName = TenantName::User(2);
 
     fn object(low: u64) -> ObjectId {
         ObjectId::new(ObjectType::KeyValue, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 0, low))
@@ -147,7 +192,7 @@ mod tests {
         let [a, b] = [b"a", b"b"].map(|key| Watched::Key(key.to_vec()));
         let all = [(1, a.clone()), (1, Watched::Shard), (1, Watched::Heads(b"a".to_vec())), (1, b), (2, a)];
         let begin =
-            || all.clone().map(|(low, watched)| watches.begin((CONTAINER, object(low), watched), &rng));
+            || all.clone().map(|(low, watched)| watches.begin((CONTAINER, object(low), watched), USER, &rng));
         let stamps = begin();
         let broken = || stamps.iter().take_while(|stamp| watches.key_of(CONTAINER, **stamp).is_err()).count();
         assert_eq!((begin(), broken()), (stamps, 0));
@@ -162,20 +207,39 @@ mod tests {
         }
     }
 
-    /// 32 watches of the longest keys used to break all others of the vpool.
+    /// Each container had a share, and all of these are smaller than that of the modest user.
     #[test]
-    fn a_container_that_floods_the_table_breaks_only_its_own_watches() {
-        let (watches, rng, other) = (Watches::default(), SplitMix64::new(1), Uuid::from_u128(2));
-        let modest = watches.begin((CONTAINER, object(1), Watched::Shard), &rng);
-        let flood = |low| watches.begin((other, object(low), Watched::Key(vec![0; 64 << 10])), &rng);
-        let stamps: Vec<u64> = (0..100).map(flood).collect();
-        assert!(watches.key_of(CONTAINER, modest).is_ok() && watches.key_of(other, stamps[0]).is_err());
+    fn a_user_who_floods_the_table_from_many_containers_breaks_only_his_own_watches() {
+        let (watches, rng) = (Watches::default(), SplitMix64::new(1));
+        let begin = |container, low, tenant| {
+            watches.begin((container, object(low), Watched::Key(vec![0; 10_000])), tenant, &rng)
+        };
+        let modest: Vec<u64> = (0..50).map(|low| begin(CONTAINER, low, USER)).collect();
+        let stamps: Vec<u64> = (2..1000).map(|number| begin(Uuid::from_u128(number), 0, OTHER)).collect();
+        assert!(modest.iter().all(|stamp| watches.key_of(CONTAINER, *stamp).is_ok()));
+        assert!(watches.key_of(Uuid::from_u128(2), stamps[0]).is_err());
+    }
+
+    #[test]
+    fn a_shared_watch_outlives_the_claim_of_who_floods_the_table() {
+        for tenants in [[USER, OTHER], [OTHER, USER]] {
+            let (watches, rng) = (Watches::default(), SplitMix64::new(1));
+            let begin = |low, tenant| {
+                watches.begin((CONTAINER, object(low), Watched::Key(vec![0; 64 << 10])), tenant, &rng)
+            };
+            let [first, second] = tenants.map(|tenant| begin(0, tenant));
+            (1..100).for_each(|low| _ = begin(low, OTHER));
+            assert!(first == second && watches.key_of(CONTAINER, first).is_ok());
+            begin(0, OTHER);
+            (0..100).for_each(|low| watches.changed(CONTAINER, object(low), Part::Object, || false));
+            assert_eq!((watches.bytes.get(), watches.claims.borrow().len()), (0, 0));
+        }
     }
 
     #[test]
     fn the_oldest_give_way() {
         let (watches, rng) = (Watches::default(), SplitMix64::new(1));
-        let begin = |low| watches.begin((CONTAINER, object(low), Watched::Key(vec![0; 10_000])), &rng);
+        let begin = |low| watches.begin((CONTAINER, object(low), Watched::Key(vec![0; 10_000])), USER, &rng);
         let stamps: Vec<u64> = (0..1000).map(begin).collect();
         let intact =
             stamps.iter().rev().take_while(|stamp| watches.key_of(CONTAINER, **stamp).is_ok()).count();
