@@ -309,3 +309,34 @@ fn a_new_level_interrupts_no_handle() {
         });
     });
 }
+
+/// The pool gets its table then, and its first terms began like those after a crash.
+#[test]
+fn the_first_level_of_a_pool_without_an_rd_fac_interrupts_no_handle() {
+    check_with_canary(Bug::InterruptingMove, |seed, bug| {
+        let system = System::with_copies(seed, 3, 0);
+        bug.into_iter().for_each(|bug| system.sim.plant(bug));
+        system.do_task(async move |_, service| {
+            let spec = PoolSpec { label: "tank".parse().ok(), bytes: 256 * MIB, ..PoolSpec::default() };
+            service.pool_create(&spec).await.expect("a pool");
+            let pool = connect(&service).await;
+            let made =
+                pool.container_create("epochs".parse().ok(), ContainerProperties::transactional(), None);
+            made.await.expect("a container");
+            let container = opened(&service, "epochs", OpenOptions::NO_TRANSACTION).await;
+            let (handle, kv) = (container.handle(), Kv::open(&container, object("SX")).expect("a KV"));
+            let epoch = handle.held();
+            for key in 0..KEYS {
+                kv.put(epoch, &key.to_le_bytes(), b"value").await.expect("written");
+            }
+            let safe = ContainerProperties { rd_fac: 1, ..ContainerProperties::default() };
+            pool.container_create("safe".parse().ok(), safe, None).await.expect("a level");
+            handle.flush(epoch).await.expect("flushed");
+            handle.commit(epoch).await.expect("committed");
+            for key in 0..KEYS {
+                let found = kv.get(epoch, &key.to_le_bytes()).await.expect("an answer");
+                assert!(found.value().is_some(), "key {key} is lost");
+            }
+        });
+    });
+}

@@ -6,7 +6,10 @@
 
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
-use daos_dsm::{pool_map::TargetId, rpc::target::Order};
+use daos_dsm::{
+    pool_map::TargetId,
+    rpc::{hosting::VpoolName, target::Order},
+};
 use daos_xstream::{Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
@@ -75,10 +78,15 @@ impl<E: Env> Provisioner<E> {
             }
             // From here on no target answers for its share, and none takes it for lost.
             targets.tell(Order::PoolVacate { pool: pool.uuid }).await?;
-            match lives() == before {
-                true => self.give_table(pool, &|_| None, rd_fac),
-                false => Err(Refusal::new(Status::TRY_AGAIN, "an engine has started again meanwhile")),
+            if lives() != before {
+                return Err(Refusal::new(Status::TRY_AGAIN, "an engine has started again meanwhile"));
             }
+            self.give_table(pool, &|_| None, rd_fac)?;
+            // Each share was closed with all its writes on media. So a user who asks for a level interrupts the epochs of nobody.
+            for ordinal in (0..).take(pool.tables.borrow().rows.len()) {
+                self.steering.progress(VpoolName { pool: pool.uuid, ordinal }).has_closed_cleanly = true;
+            }
+            Ok(())
         };
         let upgraded = upgraded.await;
         if upgraded.is_err() && !before.contains(&None) {
