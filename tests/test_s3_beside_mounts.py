@@ -232,6 +232,16 @@ def test_folders_of_a_mount_leave_s3_with_their_last_object(bucket, root, is_ver
     assert (root / "set").read_bytes() == b"now a file"
 
 
+def test_a_folder_with_tags_outlives_its_last_object(bucket, root):
+    """It was hidden, and lost its tags."""
+    (root / "set").mkdir()
+    (root / "set/part").touch()
+    tags = [{"Key": "project", "Value": "moon"}]
+    bucket.put_object_tagging("set/", Tagging={"TagSet": tags})
+    bucket.delete_object("set/part")
+    assert (bucket.listed(), bucket.get_object_tagging("set/")["TagSet"]) == (["set/"], tags)
+
+
 def test_names_with_control_characters_are_keys(gateway, bucket, root):
     """They were left out of listings, so a backup through S3 lacked them."""
     names = ["Icon\r", "a\x01/b\n", "tab\t\x7f"]

@@ -245,12 +245,12 @@ impl Bucket {
 
     /// The same after the deletion of an object. A folder from a mount stays, because a job may use it, and is hidden once it has no file.
     /// Hiding a folder that has entries changes no listing, so a look at its first names is enough.
+    /// Tags make a folder an object of its own, as a PUT does.
     pub async fn prune_and_hide(&self, path: impl Iterator<Item = &str>) {
         let work = async {
             for seen in self.try_prune(path).await?.iter().rev() {
-                let Some(folder) = Object::of(seen)?.filter(|folder| folder.record.of.is_none()) else {
-                    break;
-                };
+                let may_hide = |folder: &Object| folder.record.of.is_none() && folder.record.tags.is_empty();
+                let Some(folder) = Object::of(seen)?.filter(may_hide) else { break };
                 if folder.is_hidden() {
                     continue;
                 }
