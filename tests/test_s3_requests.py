@@ -1,9 +1,13 @@
 """Requests that a gateway used to misread, or that let one user harm the others."""
 
+import base64
+import contextlib
 import email.utils
+import hashlib
 import re
 import select
 import time
+import zlib
 from xml.etree import ElementTree
 
 import pytest
@@ -61,6 +65,58 @@ def test_xml_keeps_its_meaning(gateway, bucket):
     assert bucket.get("k") == b"<![CDATA["
 
 
+def ask_in_chunks(gateway, method, path, body, is_signed, **wrong):
+    """Sends a body as `aws-chunked`, in chunks of five bytes. `wrong` replaces headers, or the `checksum` of the trailer."""
+    data, checksum = body.encode(), wrong.pop("checksum", None)
+    pieces = [data[start : start + 5] for start in range(0, len(data), 5)] + [b""]
+    headers = {"Content-Encoding": "aws-chunked", "x-amz-decoded-content-length": str(len(data))} | wrong
+    if is_signed:
+        headers, chunks = gateway.signed(method, path, headers, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"), b""
+        request, signature = AWSRequest(), headers["Authorization"][-64:]
+        request.context["timestamp"] = headers["X-Amz-Date"]
+        signer = S3SigV4Auth(Credentials(*gateway.key), "s3", "us-east-1")
+        for piece in pieces:
+            sums = [hashlib.sha256(part).hexdigest() for part in (b"", piece)]
+            lines = ["AWS4-HMAC-SHA256-PAYLOAD", headers["X-Amz-Date"], signer.credential_scope(request), signature, *sums]
+            signature = checksum or signer.signature("\n".join(lines), request)
+            chunks += b"%x;chunk-signature=%b\r\n%b\r\n" % (len(piece), signature.encode(), piece)
+    else:
+        headers |= {"x-amz-trailer": "x-amz-checksum-crc32"}
+        headers = gateway.signed(method, path, headers, "STREAMING-UNSIGNED-PAYLOAD-TRAILER")
+        checksum = checksum or base64.b64encode(zlib.crc32(data).to_bytes(4, "big")).decode()
+        chunks = b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces[:-1])
+        chunks += f"0\r\nx-amz-checksum-crc32:{checksum}\r\n\r\n".encode()
+    status, answer = gateway.send(method, path, headers, chunks)
+    return status, answer.decode()
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_an_empty_body_may_come_in_chunks(gateway, bucket, is_signed):
+    """The check for CDATA took the last chunk for text. Release 0.3.0 accepted it."""
+    assert ask_in_chunks(gateway, "PUT", f"/{bucket.name}-new", "", is_signed) == (200, "")
+    # Such a parameter is ignored, and the body is an object's.
+    assert ask_in_chunks(gateway, "PUT", f"/{bucket.name}/k?x-id=PutObject&xnote=1", "<![CDATA[", is_signed) == (200, "")
+    assert bucket.get("k") == b"<![CDATA["
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_xml_may_come_in_chunks(gateway, bucket, is_signed):
+    def put(prefix, **wrong):
+        document = rule(f"<Filter><Prefix>{prefix}</Prefix></Filter>")
+        md5 = {"Content-MD5": base64.b64encode(hashlib.md5(document.encode()).digest()).decode()}
+        return ask_in_chunks(gateway, "PUT", f"/{bucket.name}?lifecycle", document, is_signed, **md5 | wrong)
+
+    assert put("tmp/")[0] == 200
+    assert "CDATA" in put("<![CDATA[a/]]>")[1]
+    assert "BadDigest" in put("b/", **{"Content-MD5": "A" * 22 + "=="})[1]
+    assert "IncompleteBody" in put("c/", **{"x-amz-decoded-content-length": "1000"})[1]
+    code, checksum = ("SignatureDoesNotMatch", "0" * 64) if is_signed else ("BadDigest", "AAAAAA==")
+    assert code in put("d/", checksum=checksum)[1]
+    with Gateway(gateway.system, key=(gateway.key[0], "wrong")) as stranger:
+        assert ask_in_chunks(stranger, "PUT", f"/{bucket.name}?lifecycle", rule("<Filter/>"), is_signed)[0] == 403
+    assert bucket.get_bucket_lifecycle_configuration()["Rules"][0]["Filter"] == {"Prefix": "tmp/"}
+
+
 def test_a_new_bucket_is_private(gateway):
     def change(*command):
         gateway.system.run(*command)
@@ -100,26 +156,36 @@ def test_a_form_without_a_key_holds_no_memory(gateway, bucket):
     assert b"not signed" in form.getresponse().read()
 
 
-def test_one_user_cannot_take_the_memory_for_documents(gateway, bucket):
-    def stall():
-        path = f"/{bucket.name}?tagging"
+def test_two_users_cannot_take_the_memory_for_documents(gateway, bucket):
+    def put_tags(name):
+        return ask(own, "PUT", f"/{name}?tagging", f"<Tagging>{' ' * 3 * MIB}<TagSet/></Tagging>")[0]
+
+    def stall(name):
+        path = f"/{name}?tagging"
         return own.begin("PUT", path, own.signed("PUT", path, {"Content-Length": str(4 * MIB)}), b" " * (4 * MIB - 1))
 
-    gateway.system.run("dmg", "pool", "update-acl", "--entry", "A::bin@:rc", "tank")
-    with Gateway(gateway.system, "--threads", 1, key=gateway.key) as own:
-        other = Bucket(client(own.url, new_key(gateway.system, "bin")))
-        stalled = [stall() for _ in range(12)]
-        path, large = "/{}?tagging", f"<Tagging>{' ' * 3 * MIB}<TagSet/></Tagging>"
+    def become(user):
+        gateway.system.run("dmg", "pool", "update-acl", "--entry", f"A::{user}@:rc", "tank")
+        own.key = new_key(gateway.system, user)
+        time.sleep(CACHED_SECONDS)
+        return Bucket(client(own.url, own.key)).name
+
+    def take_all(name):
         # A question can come before the end of a stalled request, which is then refused in its place.
-        while ask(own, "PUT", path.format(bucket.name), large)[0] != 503:
-            assert len(stalled) < 30
-            stalled.append(stall())
-        own.key = new_key(gateway.system, "bin")
-        assert ask(own, "PUT", path.format(other.name), large)[0] < 300
+        while put_tags(name) != 503:
+            assert len(stalled) < 40
+            with contextlib.suppress(ConnectionError):
+                stalled.append(stall(name))
+
+    with Gateway(gateway.system, "--threads", 1, key=gateway.key) as own:
+        stalled = []
+        take_all(bucket.name)
+        take_all(become("bin"))
+        assert put_tags(become("sys")) < 300
         for connection in stalled:
             connection.close()
         own.key = gateway.key
-        wait_until("the share is back", lambda: ask(own, "PUT", path.format(bucket.name), large)[0] < 300)
+        wait_until("the share is back", lambda: put_tags(bucket.name) < 300)
 
 
 def test_an_empty_put_that_expects_to_continue_ends_its_connection(gateway, bucket):

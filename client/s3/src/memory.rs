@@ -1,6 +1,7 @@
 //! Budgets for the memory that clients can make the process hold, beyond a small amount for each connection.
 //!
-//! A slow client holds its charge for minutes. So one user gets only a share of each budget that a request cannot do without.
+//! A slow client holds its charge for minutes. So of each budget that a request cannot do without, a user gets no more than stays free.
+//! One user can take a half, and a second one a quarter. N users leave 1/2^N of it.
 
 use std::{
     collections::BTreeMap,
@@ -16,11 +17,11 @@ pub const SMALL_PIECE: usize = 64 << 10;
 /// Large pieces of objects. Without them a transfer is slower, and still works.
 pub static PIECES: Budget = Budget(AtomicUsize::new(96 << 20));
 /// Signed chunks beyond a small piece.
-pub static CHUNKS: Shares = Shares::new(64 << 20, 48 << 20);
+pub static CHUNKS: Shares = Shares::new(96 << 20);
 /// XML documents, which `s3s` holds as a whole.
-pub static DOCUMENTS: Shares = Shares::new(64 << 20, 48 << 20);
+pub static DOCUMENTS: Shares = Shares::new(96 << 20);
 /// POST forms, which `s3s` holds as a whole too.
-pub static FORMS: Shares = Shares::new(192 << 20, 128 << 20);
+pub static FORMS: Shares = Shares::new(256 << 20);
 
 /// Free bytes.
 pub struct Budget(AtomicUsize);
@@ -32,17 +33,16 @@ pub struct Charge {
     share: Option<(&'static Shares, u32)>,
 }
 
-/// A budget with a limit for each user.
+/// A budget that always leaves room for a further user.
 pub struct Shares {
     budget: Budget,
-    user_bytes_max: usize,
     /// Bytes by user ID.
     held: Mutex<BTreeMap<u32, usize>>,
 }
 
 impl Shares {
-    const fn new(bytes: usize, user_bytes_max: usize) -> Self {
-        Self { budget: Budget(AtomicUsize::new(bytes)), user_bytes_max, held: Mutex::new(BTreeMap::new()) }
+    const fn new(bytes: usize) -> Self {
+        Self { budget: Budget(AtomicUsize::new(bytes)), held: Mutex::new(BTreeMap::new()) }
     }
 
     fn held(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
@@ -50,13 +50,13 @@ impl Shares {
     }
 
     pub fn charge(&'static self, uid: u32, bytes: usize) -> Option<Charge> {
-        let mut charge = self.budget.charge(bytes)?;
-        if bytes > 0 {
-            let mut held = self.held();
-            let of_user = held.entry(uid).or_default();
-            *of_user = of_user.checked_add(bytes).filter(|sum| *sum <= self.user_bytes_max)?;
-            charge.share = Some((self, uid));
+        if bytes == 0 {
+            return self.budget.charge(0);
         }
+        let mut held = self.held();
+        let (of_user, mut charge) = (held.entry(uid).or_default(), self.budget.charge(bytes)?);
+        *of_user = Some(*of_user + bytes).filter(|sum| *sum <= self.budget.0.load(Relaxed))?;
+        charge.share = Some((self, uid));
         Some(charge)
     }
 }

@@ -8,6 +8,7 @@ mod description;
 mod listing;
 mod multipart;
 mod reading;
+pub mod unchunking;
 mod writing;
 
 use std::{rc::Rc, sync::Arc};
@@ -51,6 +52,7 @@ struct Call {
 
 impl Call {
     async fn of<T>(mut request: S3Request<T>, operation: &'static str) -> Result<(Self, T)> {
+        unchunking::Signed::restore(&mut request);
         let exchange =
             request.extensions.remove::<SendWrapper<Rc<Exchange>>>().expect("each request has one").take();
         let credentials =
@@ -116,6 +118,12 @@ fn standard<T: From<String>>() -> Option<T> {
 
 #[derive(Clone)]
 struct Front(SendWrapper<&'static Gateway>, Option<SendWrapper<Rc<Exchange>>>);
+
+impl Front {
+    fn of(exchange: &Rc<Exchange>) -> Self {
+        Self(SendWrapper::new(exchange.gateway), Some(SendWrapper::new(exchange.clone())))
+    }
+}
 
 #[async_trait]
 impl S3Auth for Front {
@@ -201,12 +209,19 @@ pub fn service(gateway: &'static Gateway) -> S3Service {
 
 /// A service for one request. It tells the exchange whose key the request has, before the body takes memory.
 pub fn service_for_held_body(exchange: &Rc<Exchange>, kind: BodyKind) -> S3Service {
-    let front = Front(SendWrapper::new(exchange.gateway), Some(SendWrapper::new(exchange.clone())));
+    let front = Front::of(exchange);
     // `s3s` refuses a form that is older than the allowed skew of clocks, whatever its policy says.
     build(front, if kind == BodyKind::Form { guard::PRESIGNED_SECONDS_MAX } else { SKEW_SECONDS_MAX })
 }
 
 fn build(front: Front, skew_seconds: u32) -> S3Service {
+    let mut builder = builder(&front, skew_seconds);
+    builder.set_auth(front);
+    builder.build()
+}
+
+/// It has no keys yet.
+fn builder(front: &Front, skew_seconds: u32) -> S3ServiceBuilder {
     let mut config = S3Config::default();
     config.presigned_url_max_skew_time_secs = skew_seconds;
     config.xml_max_body_size = guard::DOCUMENT_BYTES_MAX as usize;
@@ -215,6 +230,5 @@ fn build(front: Front, skew_seconds: u32) -> S3Service {
     let mut builder = S3ServiceBuilder::new(front.clone());
     builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
     front.0.arguments.domain.iter().for_each(|_| builder.set_host(front.clone()));
-    builder.set_auth(front);
-    builder.build()
+    builder
 }

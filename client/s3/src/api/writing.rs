@@ -34,7 +34,7 @@ const DELETIONS_MAX: usize = 1000;
 const DELETIONS_AT_ONCE: usize = 32;
 
 /// The types of these errors are private to `s3s`.
-fn body_error(error: StdError) -> Error {
+pub(super) fn body_error(error: StdError) -> Error {
     match format!("{error:?}").as_str() {
         "Sha256Mismatch" => Error::custom(
             StatusCode::BAD_REQUEST,

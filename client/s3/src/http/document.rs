@@ -2,12 +2,17 @@
 //!
 //! Comments and processing instructions mean nothing. `s3s` refuses unknown entities, and unknown elements below the root's children.
 
+use hyper::http::request::Parts;
 use quick_xml::{
     Reader,
     events::{BytesStart, Event},
 };
 
-use crate::errors::{Error, Result, error};
+use super::header;
+use crate::{
+    checksums::{Checksum, Verifier},
+    errors::{Error, Result, error},
+};
 
 /// Elements that may be empty, and hold no text.
 const CONTAINERS: [&str; 3] = ["Filter", "And", "TagSet"];
@@ -59,6 +64,14 @@ impl Open {
         }
         Ok(())
     }
+}
+
+/// Verifies the sums that a request states for its document, in its head or in a trailer.
+pub fn verifier(head: &Parts, trailing: Option<Checksum>) -> Result<Verifier> {
+    // The checksum in the head of a completion is that of the object.
+    let is_completion = head.uri.query().is_some_and(|query| query.contains("uploadId="));
+    let stated = Checksum::in_headers(&head.headers)?.filter(|_| !is_completion);
+    Verifier::new(header(&head.headers, "content-md5"), trailing.or(stated), None)
 }
 
 pub fn check(xml: &[u8]) -> Result {

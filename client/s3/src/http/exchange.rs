@@ -193,12 +193,16 @@ async fn dispatch(
     let (mut head, body) = request.into_parts();
     let (kind, is_read) =
         (guard::admit(&mut head, exchange.gateway.arguments.domain.as_deref())?, head.method == Method::GET);
-    let is_held = matches!(kind, BodyKind::Form | BodyKind::Document) && !body.is_end_stream();
+    let is_held = !matches!(kind, BodyKind::Data | BodyKind::Chunks) && !body.is_end_stream();
     let body = inbound::limited(exchange, &head, kind, body)?;
     head.extensions.insert(SendWrapper::new(exchange.clone()));
-    let own = is_held.then(|| api::service_for_held_body(exchange, kind));
-    let service = own.as_ref().unwrap_or(&server.service);
-    let response = service.call(Request::from_parts(head, body)).await.map_or_else(|_| failure(), escaped);
+    let response = if is_held && kind == BodyKind::ChunkedDocument {
+        Box::pin(api::unchunking::serve(exchange, head, body)).await?
+    } else {
+        let own = is_held.then(|| api::service_for_held_body(exchange, kind));
+        own.as_ref().unwrap_or(&server.service).call(Request::from_parts(head, body)).await
+    };
+    let response = response.map_or_else(|_| failure(), escaped);
     drop((exchange.charges.take(), exchange.document.take()));
     let response = match exchange.line.borrow().operation {
         _ if response.status().is_client_error() => explained(response),

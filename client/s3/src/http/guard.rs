@@ -38,6 +38,8 @@ pub enum BodyKind {
     /// The same in the encoding `aws-chunked`.
     Chunks,
     Document,
+    /// The same in the encoding `aws-chunked`.
+    ChunkedDocument,
     Form,
 }
 
@@ -182,6 +184,7 @@ pub fn admit(head: &mut Parts, domain: Option<&str>) -> Result<BodyKind> {
             BodyKind::Chunks
         }
         Method::PUT if has_key && !query.names_subresource => BodyKind::Data,
+        _ if !query.is_presigned && has("x-amz-content-sha256", "STREAMING-") => BodyKind::ChunkedDocument,
         _ => BodyKind::Document,
     };
     match kind {
@@ -214,7 +217,7 @@ impl BodyKind {
             Self::Form if bytes > FORM_BYTES_MAX => {
                 Err(error!(EntityTooLarge, "a POST form may have at most 64 MiB; use a presigned PUT"))
             }
-            Self::Document if bytes > DOCUMENT_BYTES_MAX => {
+            Self::Document | Self::ChunkedDocument if bytes > DOCUMENT_BYTES_MAX => {
                 Err(error!(MaxMessageLengthExceeded, "an XML document may have at most 4 MiB"))
             }
             _ if bytes > BODY_BYTES_MAX => {

@@ -12,9 +12,9 @@ use hyper::{
 use s3s::dto::StreamingBlob;
 use send_wrapper::SendWrapper;
 
-use super::{chunks::Chunks, exchange::Exchange, guard::BodyKind, header};
+use super::{chunks::Chunks, document, exchange::Exchange, guard::BodyKind};
 use crate::{
-    checksums::{Checksum, Verifier},
+    checksums::Verifier,
     errors::{Result, error},
     memory::{DOCUMENTS, FORMS, SMALL_PIECE},
 };
@@ -135,16 +135,9 @@ pub fn limited(exchange: &Rc<Exchange>, head: &Parts, kind: BodyKind, body: Inco
     let bytes = match kind {
         BodyKind::Data => stream::try_unfold(inbound, Inbound::next).boxed_local(),
         BodyKind::Chunks => stream::try_unfold(Chunks::new(inbound), Chunks::next).boxed_local(),
-        BodyKind::Form | BodyKind::Document => {
-            // The checksum of a completion is that of the object.
-            let is_completion = head.uri.query().is_some_and(|query| query.contains("uploadId="));
-            let verifier = Verifier::new(
-                header(&head.headers, "content-md5"),
-                Checksum::in_headers(&head.headers)?.filter(|_| !is_completion),
-                None,
-            )?;
-            let held =
-                Held { inbound, kind, length: 0, verifier: (kind == BodyKind::Document).then_some(verifier) };
+        BodyKind::Form | BodyKind::Document | BodyKind::ChunkedDocument => {
+            let verifier = Some(document::verifier(head, None)?).filter(|_| kind == BodyKind::Document);
+            let held = Held { inbound, kind, length: 0, verifier };
             stream::try_unfold(held, Held::next).boxed_local()
         }
     };
