@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! * A place is a hint. It counts only if the path through it leads to a node with that number.
-//! * A number counts as gone only if this mount has removed its last name, or if no scan since the last full one, nor that one, has met it.
+//! * A number counts as gone in two cases only. This mount has removed its last name, or neither the last full scan nor a later one has met it.
 //! * No place is noted until the kernel first asks for a handle.
 
 use std::{

@@ -23,8 +23,8 @@ pub struct PoolSpace {
     pub levels: Vec<LevelSpace>,
     /// The vpools with less than an eighth free, the fullest first: ordinal and free part, of [`PART_WHOLE`].
     pub fullest: Vec<(u32, u16)>,
-    /// For the vpools that the pool began with, and those of each growth: where their ordinals end, and the least free part of
-    /// those that are not named above.
+    /// One for the vpools that the pool began with, and one for each growth. It has the end of their ordinals, and the least free
+    /// part of those that are not named above.
     pub ranges: Vec<(u32, u16)>,
 }
 
