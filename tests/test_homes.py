@@ -86,6 +86,20 @@ def test_an_evicted_home_does_not_open_the_next_holder_of_its_label(engine, fold
         wait_until("the mount has tried to open the label again", is_refused, 60)
 
 
+def test_a_gift_is_no_home_until_it_is_accepted(engine, folder):
+    with ExitStack() as mounts:
+        home = Home(engine, mounts, writes_back=False)
+        give(home, MALLORY)
+        engine.run("dmg", "pool", "update-acl", "--entry", "A::EVERYONE@:r", "tank")
+        program = shutil.copy(engine.programs / "daos", folder)
+        given = home.shell(folder, f"{program} container set-owner --user {DAEMON} tank {home.label}", MALLORY)
+        assert given.returncode == 0, given.stderr
+        refused = mount_by_helper(home, "/home/daemon")
+        assert refused.returncode == 1 and f"has its owner or label from user {MALLORY}" in refused.stderr
+        engine.run("dmg", "container", "set-owner", "--user", DAEMON, "tank", home.label)
+        assert mount_by_helper(home, "/home/daemon").returncode == 0
+
+
 def test_a_default_quota_keeps_a_user_from_giving_her_container_to_the_account(engine, folder):
     with ExitStack() as mounts:
         home = Home(engine, mounts, writes_back=False)

@@ -1,8 +1,9 @@
 //! Mounts of homes. Each writer of a container can change its label, so a label does not say whose home a container is.
 //!
-//! # Invariant
+//! # Invariants
 //!
 //! * The owner is read through the handle that the mount goes on to use, also after an eviction. No label can move in between.
+//! * Owner and stranger come in one answer. A giver who takes the container back ends its mark.
 
 use std::fs;
 
@@ -23,20 +24,32 @@ pub fn residents(mount: &Mount) -> Result<Vec<u32>, Failure> {
 }
 
 /// Refuses a container unless a user whose home the mount point is owns it, or root owns it and admits no other writer.
+/// Also refuses one whose owner or label a stranger has chosen.
 pub async fn check_owner(container: &Container, mount: &Mount) -> Result<(), Failure> {
     let (Some(resident), handle) = (mount.residents.first(), container.handle()) else { return Ok(()) };
-    let reason = match handle.query().await.map_err(DaosError::from)?.owner.uid {
-        owner if mount.residents.contains(&owner) && owner != 0 => return Ok(()),
-        0 if others_can_write(&handle.get_acl().await.map_err(DaosError::from)?, &mount.residents) => {
+    let (owner, stranger) = match handle.origin().await.map_err(DaosError::from)? {
+        Some(origin) => (origin.owner, origin.stranger),
+        None => (handle.query().await.map_err(DaosError::from)?.owner.uid, None),
+    };
+    let mut remedy = "mount it with -o nohome".to_owned();
+    let reason = match (owner, stranger) {
+        (_, Some(stranger)) if owner == 0 || mount.residents.contains(&owner) => {
+            remedy = format!(
+                "accept it: daos container set-owner --user {owner} {} {}",
+                mount.pool, mount.container
+            );
+            format!("has its owner or label from user {stranger}")
+        }
+        _ if mount.residents.contains(&owner) && owner != 0 => return Ok(()),
+        (0, _) if others_can_write(&handle.get_acl().await.map_err(DaosError::from)?, &mount.residents) => {
             "belongs to root, and other users can change it".to_owned()
         }
-        0 => return Ok(()),
-        owner => format!("belongs to user {owner}"),
+        (0, _) => return Ok(()),
+        _ => format!("belongs to user {owner}"),
     };
     let (place, name) = (mount.mountpoint.display(), mount.name());
-    let remedy = "if that is meant, mount it with -o nohome";
     Err(Failure::new(
         EPERM.number(),
-        format!("{place} is the home of user {resident}, but {name} {reason}; {remedy}"),
+        format!("{place} is the home of user {resident}, but {name} {reason}; if that is meant, {remedy}"),
     ))
 }

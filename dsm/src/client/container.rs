@@ -26,7 +26,7 @@ use crate::{
             EpochCommit, EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, SetAcl,
             SetOwner, SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest, SwapAcl,
         },
-        handles::{ContainerInfo, OpenMode},
+        handles::{ContainerInfo, OpenMode, Origin},
         history::CopyState,
         module,
     },
@@ -434,6 +434,11 @@ impl<E: Env> ContainerHandle<E> {
     /// Counts and times. `None` until all engines have feature level 2.
     pub async fn info(&self) -> Result<Option<ContainerInfo>, DsmError> {
         self.call_if_known(container::INFO, &()).await
+    }
+
+    /// The owner, and the stranger who has chosen owner or label. `None` until all engines have feature level 3.
+    pub async fn origin(&self) -> Result<Option<Origin>, DsmError> {
+        self.call_if_known(container::ORIGIN, &()).await
     }
 
     /// Replaces the access control list.

@@ -45,3 +45,13 @@ pub struct ContainerInfo {
     /// The same for the last change of its metadata. Closing a handle is one.
     pub modified: Epoch,
 }
+
+/// The reply to [`ORIGIN`](super::container::ORIGIN). Both fields are of one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The user who owns the container.
+    pub owner: u32,
+    /// An ordinary user who has given the container to its owner, or has changed its label without owning it.
+    /// `None` again once the owner, root or an administrator has set the owning user.
+    pub stranger: Option<u32>,
+}

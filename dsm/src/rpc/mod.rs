@@ -256,6 +256,8 @@ pub mod container {
     pub const QUOTAS: u8 = 44;
     /// Get, keep or release a [credit](super::credits). From feature level 3 on.
     pub const CREDIT: u8 = 45;
+    /// Its [`Origin`](super::handles::Origin). From feature level 3 on.
+    pub const ORIGIN: u8 = 46;
 }
 
 /// Procedures of [`module::OBJECT`].

@@ -247,7 +247,7 @@ pub enum ContainerCommand {
     ///
     /// This needs permission o in the container's access list; the first owner has it. The list itself stays, so the former owner
     /// keeps only what other entries grant. In a POSIX container the root folder changes its owner too, if you may write there.
-    /// Other files keep theirs.
+    /// Other files keep theirs. To accept a container that another user has given you, name yourself.
     ///
     /// If nobody has permission o any more, an administrator can use dmg container set-owner.
     #[command(after_help = "Example: daos container set-owner --user bob --group physics tank home")]

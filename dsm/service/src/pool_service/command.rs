@@ -278,7 +278,9 @@ impl<E: daos_xstream::Env> PoolState<E> {
             }
             Command::Remove { container } => {
                 self.store(|batch| {
-                    const KINDS: [Kind; 9] = [
+                    const KINDS: [Kind; 11] = [
+                        Kind::Payer,
+                        Kind::Stranger,
                         Kind::Export,
                         Kind::Activity,
                         Kind::Container,
@@ -450,6 +452,9 @@ impl<E: daos_xstream::Env> PoolState<E> {
                 records::key(Kind::Activity, &[container.as_bytes()]),
                 records::encode(&activity),
             );
+        }
+        if let Some(mark) = self.mark.take() {
+            mark.put(&mut batch);
         }
         self.submit_charged(batch, |batch| match self.request.take() {
             Some((request, now)) => {

@@ -48,6 +48,7 @@ impl<E: Env> PoolService<E> {
             container::EXPORT => answer(&self.container_export(ask).await?),
             container::QUOTAS => answer(&Box::pin(self.container_quotas(ask)).await?),
             container::CREDIT => answer(&Box::pin(self.credit(ask)).await?),
+            container::ORIGIN => answer(&self.container_origin(ask).await?),
             container::INFO => answer(&self.container_info(ask).await?),
             container::OPEN_LEVELLED | container::OPEN_CLAIMED | container::OPEN_WITH_MODE => {
                 answer(&self.open(ask).await?)

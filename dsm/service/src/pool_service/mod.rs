@@ -56,6 +56,7 @@ mod exports;
 mod hard_quotas;
 mod history;
 mod identities;
+mod index;
 mod levels;
 mod limits;
 pub(crate) mod map_records;
@@ -73,6 +74,7 @@ mod s3_keys;
 mod schedules;
 mod snapshots;
 pub(crate) mod state;
+mod strangers;
 mod surveys;
 mod targets;
 pub(crate) mod time_of_day;
@@ -88,6 +90,7 @@ pub(crate) use targets::{Reach, Targets};
 use calls::Calls;
 use command::Command;
 use credits::for_vpool;
+use index::Index;
 use state::{Owner, PoolState, Removal};
 use turns::Turns;
 use waits::Waits;
@@ -199,7 +202,9 @@ pub(crate) struct PoolService<E: Env> {
     pub reach: Reach<E>,
     /// For how long this engine has the services; `None`: for as long as it lives.
     pub session: Option<Session<E>>,
+    /// Changed by [`Self::add_pool`] and [`Self::remove_pool`] alone.
     pub pools: RefCell<BTreeMap<Uuid, Rc<PoolState<E>>>>,
+    index: Rc<Index>,
     /// Pools that are on media and could not be opened, and why. What a client asks of one, or of something that may be
     /// in one, is answered with that, and never with "there is no such thing".
     pub broken: RefCell<BTreeMap<Uuid, Refusal>>,
@@ -264,6 +269,7 @@ impl<E: Env> PoolService<E> {
             reach,
             session,
             pools: RefCell::default(),
+            index: Rc::default(),
             broken: RefCell::default(),
             busy: RefCell::default(),
             ahead: Cell::new(0),
@@ -336,6 +342,7 @@ impl<E: Env> PoolService<E> {
         let request = if self.env.planted(Bug::ForgottenRequest) { 0 } else { request };
         ask.is_known.set(pool.calls.borrow().outcome(request).is_some());
         let apply = || pool.apply_once((request, self.env.clock().now()), command, &self.limits_in_force());
+        let apply = || self.marking_strangers((pool, ask.handle), command, apply);
         self.within_budget((pool, Some(ask.handle)), command, || self.noting_activity(pool, command, apply))
     }
 
@@ -415,8 +422,8 @@ impl<E: Env> PoolService<E> {
     /// What the service knows of a handle: for targets that have restarted. Nothing is written through a handle, or at an
     /// epoch that it holds, before that is settled: else a crash could leave writes that belong to nobody.
     async fn lookup(&self, handle: Uuid) -> Result<HandleInfo, Refusal> {
-        let has_it = |pool: &&Rc<PoolState<E>>| pool.tables.borrow().container_of.contains_key(&handle);
-        let pool = self.pools.borrow().values().find(has_it).cloned();
+        let pool =
+            self.pools_with(handle).find(|pool| pool.tables.borrow().container_of.contains_key(&handle));
         let missing =
             || self.unless_broken(Refusal::new(Status::BAD_HANDLE, "the container handle is not open"));
         let pool = pool.ok_or_else(missing)?;
@@ -489,9 +496,7 @@ impl<E: Env> PoolService<E> {
 
     /// The pool in which a pool or container handle is open; notes that its user lives.
     fn pool_of(&self, handle: Uuid, responder: &Responder<E>) -> Result<Rc<PoolState<E>>, Refusal> {
-        let pools = self.pools.borrow();
-        let open = |pool: &&Rc<PoolState<E>>| pool.tables.borrow().owners.contains_key(&handle);
-        let pool = pools.values().find(open).cloned();
+        let pool = self.pools_with(handle).find(|pool| pool.tables.borrow().owners.contains_key(&handle));
         let missing = || self.unless_broken(Refusal::new(Status::BAD_HANDLE, "the handle is not open"));
         let pool = pool.ok_or_else(missing)?;
         self.used(&pool, handle, responder);
@@ -501,7 +506,7 @@ impl<E: Env> PoolService<E> {
     /// Refuses the UUID of a new pool handle of `pool` (or with `container` of a container handle there) that is in use
     /// for another handle, in this pool or in any other: a UUID alone says which handle is meant.
     fn unless_taken(&self, handle: Uuid, pool: Uuid, container: Option<Uuid>) -> Result<(), Refusal> {
-        for other in self.pools.borrow().values() {
+        for other in self.pools_with(handle) {
             let tables = other.tables.borrow();
             let here = other.uuid == pool;
             let pool_handle = tables.handles.contains_key(&handle) && !(here && container.is_none());

@@ -57,7 +57,7 @@ impl<E: Env> PoolService<E> {
     /// Serves a pool that could not be opened before.
     pub fn add_late(&self, pool: Rc<PoolState<E>>) {
         self.broken.borrow_mut().remove(&pool.uuid);
-        self.pools.borrow_mut().insert(pool.uuid, pool);
+        self.add_pool(pool);
         self.take_up_what_waits();
         self.rescheduled.notify_one();
     }

@@ -28,13 +28,15 @@ use uuid::Uuid;
 
 use super::{
     Reach, Routes, Targets,
-    budgets::{Accounts, Charge, Tally, weight_of_groups},
+    budgets::{Accounts, Charge, HANDLE_BYTES, Tally, weight_of_connection},
     calls::Calls,
     command::put_rows,
     credits::Book,
     hard_quotas::{Ledger, Locks},
     history::Ages,
+    index::Index,
     quota::Sharing,
+    strangers::Mark,
     surveys::Surveys,
 };
 use crate::{
@@ -80,9 +82,11 @@ pub struct PoolState<E: Env> {
     pub(super) request: Cell<Option<((u64, u64), Time)>>,
     /// The next batch takes this record of a container, too.
     pub(super) activity: Cell<Option<(Uuid, records::Activity)>>,
-    /// Who pays for the next batch.
+    /// The next batch takes this mark of a container, too.
+    pub(super) mark: Cell<Option<Mark>>,
+    /// The charge for the next batch.
     pub(super) charge: Cell<Option<Charge>>,
-    /// Who pays for its records.
+    /// The payers of its records.
     pub(super) accounts: RefCell<Accounts>,
     /// The locks of its quotas.
     pub(super) locks: Locks,
@@ -126,8 +130,10 @@ pub struct Tables {
     pub(super) credits: Book,
     /// The budgets of metadata that an administrator has set.
     pub(super) budgets: BTreeMap<QuotaSubject, QuotaLimit>,
-    /// What the groups in each user's pool handles count.
-    pub(super) group_bytes: Tally,
+    /// What the handles of each user count.
+    pub(super) handle_bytes: Tally,
+    /// The pool's UUID and the index of its service, while it is served.
+    pub(super) index: Option<(Uuid, Rc<Index>)>,
     /// Container of each label, of those that are not being destroyed.
     labels: BTreeMap<Label, Uuid>,
     /// Container of each open container handle.
@@ -254,6 +260,7 @@ impl<E: Env> PoolState<E> {
             calls,
             request,
             activity: Cell::new(None),
+            mark: Cell::new(None),
             charge: Cell::new(None),
             accounts: RefCell::default(),
             locks: Locks::default(),
@@ -337,13 +344,15 @@ impl<E: Env> PoolState<E> {
         Ok(())
     }
 
-    /// The records of a container that are not removed together with its own: of snapshots and attributes.
+    /// The records of a container that are not removed together with its own: of snapshots, shares and attributes.
     pub fn records_below(&self, container: Uuid) -> Result<Vec<(Table, Vec<u8>)>, Refusal> {
         let mut found = Vec::new();
         if let Some(state) = self.tables.borrow().containers.get(&container) {
             let keys = state.epochs.snapshots().map(|epoch| records::snapshot_key(container, epoch));
             found.extend(keys.map(|key| (Table::Main, key)));
         }
+        let share = |uid| (Table::Main, records::share_key(container, uid));
+        found.extend(self.accounts.borrow().guests(container).map(share));
         let attributes = Table::Attributes(container);
         found.extend(self.rdb.keys(attributes, b"")?.into_iter().map(|key| (attributes, key)));
         Ok(found)
@@ -428,7 +437,8 @@ impl Tables {
             ledger: Ledger::default(),
             credits: Book::default(),
             budgets: BTreeMap::new(),
-            group_bytes: Tally::default(),
+            handle_bytes: Tally::default(),
+            index: None,
             labels: BTreeMap::new(),
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
@@ -514,21 +524,27 @@ impl Tables {
     /// Adds a pool handle.
     pub fn add_pool_handle(&mut self, handle: Uuid, record: PoolHandleRecord) {
         self.ledger.connections.add(handle, record.identity.uid);
-        self.group_bytes.add(record.identity.uid, weight_of_groups(&record));
+        self.handle_bytes.add(record.identity.uid, weight_of_connection(&record));
+        self.index_handle(handle, true);
         self.handles.insert(handle, record);
     }
 
     /// Adds the container handle that a pool handle has opened.
     pub fn add_open(&mut self, handle: Uuid, container: Uuid, pool_handle: Uuid) {
         self.container_of.insert(handle, container);
+        self.index_handle(handle, true);
         self.opened_with.insert((pool_handle, handle));
         if let Some(connection) = self.handles.get(&pool_handle) {
             self.ledger.opens.add(handle, connection.identity.uid);
+            self.handle_bytes.add(connection.identity.uid, HANDLE_BYTES);
         }
     }
 
     /// Takes a container handle out. Returns the [removal](Self::removal).
     pub fn remove_open(&mut self, handle: Uuid) -> Removal {
+        if let Some(uid) = self.ledger.opens.holder(handle) {
+            self.handle_bytes.subtract(uid, HANDLE_BYTES);
+        }
         self.ledger.opens.remove(handle);
         self.forget_holder(handle);
         let container = self.container_of.remove(&handle);
@@ -545,7 +561,7 @@ impl Tables {
     /// Takes a pool handle out. Returns the [removal](Self::removal).
     pub fn remove_pool_handle(&mut self, handle: Uuid) -> Removal {
         if let Some(record) = self.handles.remove(&handle) {
-            self.group_bytes.take(record.identity.uid, weight_of_groups(&record));
+            self.handle_bytes.subtract(record.identity.uid, weight_of_connection(&record));
         }
         self.ledger.connections.remove(handle);
         self.forget_owner(handle);
@@ -576,6 +592,7 @@ impl Tables {
     fn forget_owner(&mut self, handle: Uuid) {
         if !self.handles.contains_key(&handle) && !self.container_of.contains_key(&handle) {
             self.owners.remove(&handle);
+            self.index_handle(handle, false);
         }
     }
 

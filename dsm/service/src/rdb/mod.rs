@@ -119,8 +119,10 @@ pub enum Room {
     ToOpenMany,
     /// Something that stays, for a user who holds little, or a pool or key.
     ToAddLittle,
-    /// To get at what there is, perhaps to remove it.
+    /// A handle of a user who has few.
     ToOpen,
+    /// One of a user's first handles, or an administrator's connection. That is enough to destroy containers.
+    ToRemove,
 }
 
 /// The metadata store of one pool.
@@ -229,7 +231,7 @@ impl<E: Env> Rdb<E> {
     /// Refuses what would make the metadata grow beyond the room that there is. What is there can still be changed and removed.
     pub fn check_room(&self, room: Room) -> Result<(), Refusal> {
         match &self.0 {
-            Kind::Own { .. } if matches!(room, Room::ToOpen | Room::ToOpenMany) => Ok(()),
+            Kind::Own { .. } if matches!(room, Room::ToOpen | Room::ToOpenMany | Room::ToRemove) => Ok(()),
             Kind::Own { store, .. }
                 if store.pool().usage()?.arena_bytes_free < self.last_room(store.pool())? =>
             {

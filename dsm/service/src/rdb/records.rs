@@ -24,6 +24,9 @@
 //!             o SUBJECT                  the subject and where its overdraft begins, in the same
 //!             w HANDLE                   the credit of a container handle, from feature level 3 on
 //!             g SUBJECT                  a user and the budget of metadata, from feature level 3 on
+//!             j CONTAINER                the user who pays for it, if that is not its owner; from feature level 3 on
+//!             n CONTAINER USER           that user and the bytes that she has added as a guest, in the same. Nil: the pool's attributes
+//!             u CONTAINER                the stranger who has chosen its owner or label, in the same
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```
@@ -339,6 +342,12 @@ pub enum Kind {
     Credit,
     /// A user's budget of metadata.
     Budget,
+    /// The payer of a container's metadata.
+    Payer,
+    /// Another user's share of that metadata.
+    Share,
+    /// The stranger who has chosen a container's owner or label.
+    Stranger,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -366,6 +375,9 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Debt => b'o',
         Kind::Credit => b'w',
         Kind::Budget => b'g',
+        Kind::Payer => b'j',
+        Kind::Share => b'n',
+        Kind::Stranger => b'u',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }
@@ -378,6 +390,11 @@ pub fn row_key(ordinal: u32) -> Vec<u8> {
 /// Key of a replica, on this engine, of a vpool that has no row.
 pub fn stray_key((ordinal, rank): (u32, u32)) -> Vec<u8> {
     key(Kind::Stray, &[&ordinal.to_be_bytes(), &rank.to_be_bytes()])
+}
+
+/// Key of a user's share of a container's metadata.
+pub fn share_key(container: Uuid, uid: u32) -> Vec<u8> {
+    key(Kind::Share, &[container.as_bytes(), &uid.to_be_bytes()])
 }
 
 /// Key of a snapshot.

@@ -105,7 +105,7 @@ impl<E: Env> System<E> {
 
     async fn open_pool(&self, uuid: Uuid) -> Result<(), Refusal> {
         let pool = self.load_pool(uuid).await?;
-        self.service.pools.borrow_mut().insert(uuid, pool);
+        self.service.add_pool(pool);
         Ok(())
     }
 
@@ -150,7 +150,7 @@ impl<E: Env> System<E> {
             let own = self.service.reach.own();
             if let Err(refusal) = own.tell(Order::Recover { pool }).await {
                 tracing::error!(%pool, error = refusal.message, "a transaction cannot be finished: the pool stays closed");
-                self.service.pools.borrow_mut().remove(&pool);
+                self.service.remove_pool(pool);
                 self.service.broken.borrow_mut().insert(pool, refusal);
                 self.service.abandon_pool(pool, &own).await;
             }

@@ -217,6 +217,7 @@ impl<E: Env> Service<E> for Requests<E> {
                 (container::QUOTAS, "quotas"),
                 (container::CREDIT, "credit"),
                 (container::INFO, "info"),
+                (container::ORIGIN, "origin"),
                 (container::EXPORT, "export"),
                 (container::ACL_TO_EDIT, "acl_to_edit"),
             ],

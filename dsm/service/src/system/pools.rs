@@ -153,7 +153,7 @@ impl<E: Env> Provisioner<E> {
         let told = self.maps.tell_map_version(&pool).await;
         self.register.complete(map).await?;
         let entry = entry(&pool);
-        self.service.pools.borrow_mut().insert(uuid, pool.clone());
+        self.service.add_pool(pool.clone());
         // An engine that has started again meanwhile did not know of the pool. One that is not there opens it when it is back.
         if let Err(refusal) = pool.targets().tell(Order::PoolOpen { pool: uuid }).await {
             tracing::info!(pool = %uuid, error = refusal.message, "a new pool is not open everywhere yet");
@@ -254,7 +254,7 @@ impl<E: Env> Provisioner<E> {
         rows.push(Row { revision: 0, replicas: pool.tables.borrow().strays.values().copied().collect() });
         let result = self.note_holders(uuid, &rows);
         let result = if result.is_ok() { self.register.revoke(&map).await } else { result };
-        self.service.pools.borrow_mut().remove(&pool.uuid);
+        self.service.remove_pool(pool.uuid);
         pool.committed.notify_all();
         match &result {
             Ok(()) => self.pool_remove(pool.uuid, &pool.targets()).await,

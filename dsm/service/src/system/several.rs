@@ -444,7 +444,7 @@ impl<E: Env> System<E> {
         for uuid in system.register.pools().await?.0 {
             let rdb = system.register.open(uuid).await?;
             let pool = PoolState::load(uuid, rdb, reach.clone(), now).await?;
-            system.service.pools.borrow_mut().insert(uuid, pool);
+            system.service.add_pool(pool);
         }
         system.provisioner.upgrade_pools()?;
         Ok(system)

@@ -61,8 +61,17 @@ impl Site {
     }
 
     fn run<T: 'static>(&self, uid: u32, task: impl AsyncFnOnce(Service<SimEnv>) -> T + 'static) -> T {
+        self.run_with((uid, &[]), task)
+    }
+
+    /// The same for a user with supplementary groups.
+    fn run_with<T: 'static>(
+        &self,
+        (uid, groups): (u32, &[u32]),
+        task: impl AsyncFnOnce(Service<SimEnv>) -> T + 'static,
+    ) -> T {
         let (node, address) = (self.sim.add_node(1), self.engine.address(0));
-        node.log_in(uid, uid, &[]);
+        node.log_in(uid, uid, groups);
         let run = self.sim.block_on(&node, move |env| async move {
             let config = ClientConfig::new(daos_dsm::access::Identity { uid, gid: uid });
             let caller = Caller::new(Endpoint::new(&env, EndpointConfig::default()), config);
@@ -272,6 +281,112 @@ fn the_pools_of_a_system_share_a_budget() {
     });
 }
 
+/// Owners paid for all after a restart, and the giver had her whole budget again.
+#[test]
+fn givers_and_guests_go_on_paying_after_a_restart() {
+    for is_system in [false, true] {
+        let site = Site::new(is_system, 64 * MIB);
+        let after_restart = || {
+            let before = [ALICE, BOB, 0].map(|uid| site.amount(uid).used);
+            site.restart();
+            assert_eq!([ALICE, BOB, 0].map(|uid| site.amount(uid).used), before);
+            before
+        };
+        site.in_tank(BOB, async |pool| drop(make(pool, "shared").await));
+        site.in_tank(ALICE, async |pool| {
+            let (gift, shared) = (make(pool, "gift").await, open(pool, "shared").await);
+            set(&gift, 0, 3000).await.expect("set");
+            gift.set_owner(Some(BOB), None).await.expect("given away");
+            set(&shared, 0, 3000).await.expect("set");
+            shared.snapshot_create(EPOCH_NOW).await.expect("taken");
+        });
+        let [alice, bob, _] = after_restart();
+        assert!(alice > 7 * KIB && bob == KIB, "{alice}, {bob}");
+        // The owner removes what a guest has added, and is a guest of the gift.
+        site.in_tank(BOB, async |pool| {
+            open(pool, "shared").await.attributes_set(vec![("a0".to_owned(), None)]).await.expect("removed");
+            set(&open(pool, "gift").await, 1, 2000).await.expect("set");
+        });
+        let [less, bob, _] = after_restart();
+        assert!(less < alice && bob > 2 * KIB, "{less}, {bob}");
+        let accept =
+            || site.in_tank(BOB, async |pool| open(pool, "gift").await.set_owner(Some(BOB), None).await);
+        site.set_budget(QuotaSubject::User(BOB), QuotaLimit::AtMost(4 * KIB));
+        assert_over_budget(accept(), BOB);
+        site.set_budget(QuotaSubject::User(BOB), QuotaLimit::Inherited);
+        accept().expect("accepted");
+        let [alice, bob, _] = after_restart();
+        assert!(alice < 2 * KIB && bob > 6 * KIB, "{alice}, {bob}");
+        for text in ["gift", "shared"] {
+            site.in_tank(BOB, async move |pool| pool.container_destroy(name(text), false).await)
+                .expect("destroyed");
+        }
+        assert_eq!(after_restart(), [0; 3]);
+    }
+}
+
+/// A gift, or a shared container with a new label, passed as its owner's home.
+#[test]
+fn an_owner_or_label_from_a_stranger_is_marked_until_it_is_accepted() {
+    for is_system in [false, true] {
+        let site = Site::new(is_system, 64 * MIB);
+        let acl = || "A::OWNER@:rwdtTaAo A::EVERYONE@:rwtTo".parse().expect("a list");
+        let container = site.in_tank(ALICE, async move |pool| {
+            pool.container_create(None, ContainerProperties::default(), Some(acl())).await.expect("made")
+        });
+        let origin = || {
+            let origin =
+                site.in_tank(0, async move |pool| open(pool, &container.to_string()).await.origin().await);
+            origin.expect("asked").map(|origin| (origin.owner, origin.stranger)).expect("known")
+        };
+        let give = |uid, to, gid| {
+            site.in_tank(uid, async move |pool| {
+                open(pool, &container.to_string()).await.set_owner(to, gid).await
+            })
+            .expect("set");
+            origin()
+        };
+        let relabel = |uid, text| {
+            let set = PropertiesSet { label: Some(label(text)), ..Default::default() };
+            site.in_tank(uid, async move |pool| {
+                open(pool, &container.to_string()).await.properties_set(&set).await
+            })
+            .expect("set");
+            origin()
+        };
+        assert_eq!(relabel(ALICE, "bob"), (ALICE, None));
+        assert_eq!(give(ALICE, Some(BOB), None), (BOB, Some(ALICE)));
+        site.restart();
+        assert_eq!(give(ALICE, Some(BOB), None), (BOB, Some(ALICE)), "the giver cannot accept it");
+        assert_eq!(give(BOB, None, Some(7)), (BOB, Some(ALICE)), "a new group accepts nothing");
+        assert_eq!(give(BOB, Some(BOB), None), (BOB, None));
+        assert_eq!(give(ALICE, Some(BOB), None), (BOB, None), "nothing has changed");
+        assert_eq!(relabel(ALICE, "bob"), (BOB, None), "nothing has changed");
+        assert_eq!(relabel(0, "project"), (BOB, None));
+        assert_eq!(relabel(ALICE, "bob"), (BOB, Some(ALICE)));
+        assert_eq!(give(0, Some(BOB), None), (BOB, None));
+        assert_eq!(give(BOB, Some(0), None), (0, Some(BOB)));
+    }
+}
+
+#[test]
+fn the_sum_over_pools_follows_restarts_handles_and_destroyed_pools() {
+    let site = Site::new(true, 64 * MIB);
+    site.make_pool("other", 64 * MIB);
+    site.in_tank(ALICE, async |pool| drop(make(pool, "here").await));
+    site.run(ALICE, async |service| {
+        let pool = connect(&service, "other").await;
+        let _handle = make(&pool, "there").await;
+        let amounts = service.budget_query(name("tank"), &[QuotaSubject::User(ALICE)]).await;
+        assert_eq!(amounts.expect("asked")[0].used, 2 * KIB + 2 * 256);
+        pool.disconnect().await.expect("disconnected");
+    });
+    site.restart();
+    assert_eq!(site.amount(ALICE).used, 2 * KIB);
+    site.run(0, async |service| service.pool_destroy(name("other"), true).await).expect("destroyed");
+    assert_eq!(site.amount(ALICE).used, KIB);
+}
+
 #[test]
 fn handles_count_and_a_full_budget_leaves_some() {
     let site = Site::new(false, 64 * MIB);
@@ -331,6 +446,13 @@ fn nobody_has_a_budget_until_all_engines_can_store_one() {
         service.budget_set(name("tank"), QuotaSubject::DefaultUser, QuotaLimit::Unlimited).await
     });
     assert_eq!(set.map_err(|error| error.status()), Err(Status::NO_SUCH_PROCEDURE));
+    site.in_tank(ALICE, async |pool| {
+        let gift = make(pool, "gift").await;
+        gift.set_owner(Some(BOB), None).await.expect("given away");
+        assert_eq!(gift.origin().await.expect("asked"), None);
+    });
+    site.restart();
+    assert_eq!([ALICE, BOB].map(|uid| site.amount(uid).used), [0, KIB], "no payer is stored");
 }
 
 fn fill_with_many_users(site: &Site) {
@@ -354,6 +476,39 @@ fn many_users_together_leave_room_in_a_system() {
     site.make_pool("other", 64 * MIB);
     site.sim.plant(NO_METADATA_RESERVE);
     assert_eq!(site.serve_bob().map_err(|error| error.status()), Err(Status::NO_SPACE));
+}
+
+/// Nobody could connect any more, and so nobody could destroy a container.
+#[test]
+fn containers_are_destroyed_after_small_users_have_taken_the_last_room() {
+    let mut site = Site::new(true, 64 * MIB);
+    (site.config.grace, site.config.grace_verified) =
+        (Duration::from_secs(86_400), Duration::from_secs(86_400));
+    site.restart();
+    site.in_tank(BOB, async |pool| drop([make(pool, "one").await, make(pool, "two").await]));
+    fill_with_many_users(&site);
+    (4000..4200)
+        .find(|uid| {
+            site.fill(*uid);
+            site.amount(*uid).used < 128 * KIB
+        })
+        .expect("users who hold little fill their room");
+    // Connections with many groups fill the room for handles soonest.
+    let groups: Vec<u32> = (1 << 30..).take(256).collect();
+    let connections = |uid| {
+        site.run_with((uid, &groups), async |service| {
+            let mut count = 0;
+            while service.pool_connect(name("tank"), Capabilities::READ).await.is_ok() {
+                count += 1;
+            }
+            count
+        })
+    };
+    (5000..5200).find(|uid| connections(*uid) < 8).expect("their handles fill the rest");
+    for (uid, text) in [(BOB, "one"), (0, "two")] {
+        site.in_tank(uid, async move |pool| pool.container_destroy(name(text), false).await)
+            .expect("destroyed");
+    }
 }
 
 #[test]

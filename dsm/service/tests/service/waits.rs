@@ -135,7 +135,7 @@ impl Shared {
         })
     }
 
-    /// Whether Bob soon opens his container, and whether he then soon gets a snapshot.
+    /// The timely success of Bob's open, and of his snapshot after it.
     fn serves_bob(&self) -> (bool, bool) {
         self.run(BOB, async |service, env| {
             let clock = env.clock();

@@ -178,6 +178,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         container::HANDLES_CLOSED => any::<HandlesClosed>,
         container::QUERY => any::<ContainerQuery>,
         container::INFO => any::<()>,
+        container::ORIGIN => any::<()>,
         container::RECOUNT => any::<()>,
         container::QUOTAS => any::<()>,
         container::EPOCH_QUERY => any::<()>,

@@ -1,8 +1,9 @@
 //! Budgets of metadata: no user takes the room that others need to make, open and destroy containers.
 //!
 //! ```text
-//! accounts.rs  what records weigh, and who pays for them
+//! accounts.rs  the weights of records, and their payers
 //! requests.rs  an administrator's changes of budgets; reports
+//! tally.rs     bytes by user
 //! ```
 //!
 //! # Invariants
@@ -33,8 +34,10 @@ use crate::{
 
 mod accounts;
 mod requests;
+mod tally;
 
-pub use accounts::{Accounts, POOL_ACCOUNT, Tally};
+pub use accounts::{Accounts, POOL_ACCOUNT};
+pub use tally::Tally;
 
 /// All users count as if they held much, so none has the last room of the store.
 pub const NO_METADATA_RESERVE: Defect = Defect::Named("no-metadata-reserve");
@@ -44,11 +47,13 @@ const USUAL: (u64, u64) = (8, 32 << 20);
 /// A user with no more than this holds little.
 const LITTLE_BYTES: u64 = 256 << 10;
 /// What a handle counts, without the groups of its user.
-const HANDLE_BYTES: u64 = 256;
+pub const HANDLE_BYTES: u64 = 256;
+/// A user whose handles count less than this opens one of her first.
+const FIRST_HANDLES_BYTES: u64 = 8 * HANDLE_BYTES;
 
-/// What the groups of a pool handle count.
-pub fn weight_of_groups(record: &PoolHandleRecord) -> u64 {
-    record.user().groups.map_or(0, |groups| 4 * groups.ids().len() as u64)
+/// What a pool handle counts, with the groups of its user.
+pub fn weight_of_connection(record: &PoolHandleRecord) -> u64 {
+    HANDLE_BYTES + record.user().groups.map_or(0, |groups| 4 * groups.ids().len() as u64)
 }
 
 /// What a user holds in a store, and may.
@@ -81,28 +86,27 @@ impl Standing {
     }
 }
 
-/// Who pays for the batch of the command that is being applied.
+/// The charge for the batch of the command that is being applied.
 #[derive(Clone, Copy)]
 pub struct Charge {
     account: Uuid,
     standing: Standing,
     /// It replaces something, or must not fail.
     is_free_to_grow: bool,
+    /// The payer of the account before the batch, and after it.
+    payers: (u32, u32),
+    /// The same of its owner. `None` below feature level 3, where no share is stored.
+    owners: Option<(u32, u32)>,
 }
 
 impl Tables {
-    fn handle_bytes(&self, uid: u32) -> u64 {
-        HANDLE_BYTES * (self.ledger.connections.count(uid) + self.ledger.opens.count(uid))
-            + self.group_bytes.of(uid)
-    }
-
     /// The user of a pool handle or container handle.
     pub(super) fn user_of(&self, handle: Uuid) -> Option<u32> {
         let pool_handle = self.open_handle(handle).map_or(handle, |(_, open)| open.pool_handle);
         self.handles.get(&pool_handle).map(|record| record.identity.uid)
     }
 
-    /// The account that a command may change, and who pays for it if it is new.
+    /// The account that a command may change, and its owner.
     fn account_of(&self, command: &Command) -> Option<(Uuid, u32)> {
         let container = match command {
             Command::Create { container, record, .. } => {
@@ -136,14 +140,15 @@ impl<E: Env> PoolState<E> {
     /// Has `submit` store a batch, if its payer and the store have room for it.
     pub(super) fn submit_charged(
         &self,
-        batch: Batch,
+        mut batch: Batch,
         submit: impl FnOnce(Batch) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        let Some(Charge { account, standing, is_free_to_grow }) = self.charge.take() else {
+        let Some(Charge { account, standing, is_free_to_grow, payers, owners }) = self.charge.take() else {
             return submit(batch);
         };
-        let (before, after) = accounts::weigh(&self.rdb, &batch)?;
-        let more = after.saturating_sub(before);
+        let weights = accounts::weigh(&self.rdb, &batch)?;
+        let booking = self.accounts.borrow().plan(account, payers, standing.uid, weights);
+        let more = booking.growth(standing.uid);
         if more > 0 && !is_free_to_grow {
             standing.check(more, "remove containers, snapshots or attributes")?;
             let is_little = standing.record_bytes + more <= standing.little_bytes;
@@ -151,11 +156,11 @@ impl<E: Env> PoolState<E> {
             self.rdb.check_share(room, self.accounts.borrow().sum() + more)?;
             self.rdb.check_room(room)?;
         }
+        if let Some(owners) = owners {
+            booking.put(owners, &mut batch);
+        }
         submit(batch)?;
-        let mut accounts = self.accounts.borrow_mut();
-        accounts.open(account, standing.uid);
-        accounts.add(account, standing.uid, more);
-        accounts.subtract(account, standing.uid, before.saturating_sub(after));
+        self.accounts.borrow_mut().book(booking);
         Ok(())
     }
 }
@@ -185,22 +190,22 @@ impl<E: Env> PoolService<E> {
             Command::Owner { .. } => true,
             _ => false,
         };
-        // An ordinary user goes on paying for a gift. Otherwise gifts would get round the giver's budget, and could use up another's.
-        let hands_over = user.is_none() && matches!(command, Command::Owner { uid: Some(_), .. });
-        if let Command::Owner { uid: Some(to), asking: Some(_), .. } = command
-            && hands_over
-            && *to != payer
-        {
-            self.standing(pool, *to)?.check(share, "that user has to remove something first")?;
+        let (mut payers, mut owners) = ((payer, payer), (owner, owner));
+        if let Command::Owner { uid: Some(to), asking, .. } = command {
+            owners.1 = *to;
+            // An ordinary user pays for a gift until it is accepted. Otherwise gifts would get round the giver's budget, and could use up another's.
+            if user.is_none_or(|uid| uid == *to) && *to != payer {
+                payers.1 = *to;
+                if asking.is_some() {
+                    self.standing(pool, *to)?.check(share, "that user has to remove something first")?;
+                }
+            }
         }
         let standing = self.standing(pool, user.unwrap_or(payer))?;
-        pool.charge.set(Some(Charge { account, standing, is_free_to_grow }));
+        let owners = self.has_feature_level(3)?.then_some(owners);
+        pool.charge.set(Some(Charge { account, standing, is_free_to_grow, payers, owners }));
         let applied = apply();
-        // A repetition stores nothing.
-        let is_stored = pool.charge.take().is_none() && applied.is_ok();
-        if let (Command::Owner { uid: Some(to), .. }, true) = (command, hands_over && is_stored) {
-            pool.accounts.borrow_mut().hand_over(account, *to);
-        }
+        pool.charge.set(None);
         applied
     }
 
@@ -209,7 +214,7 @@ impl<E: Env> PoolService<E> {
         let tables = pool.tables.borrow();
         let (uid, more) = match command {
             Command::Connect { handle, record } if !tables.handles.contains_key(handle) => {
-                (record.identity.uid, HANDLE_BYTES + weight_of_groups(record))
+                (record.identity.uid, weight_of_connection(record))
             }
             Command::Open(open) if !tables.container_of.contains_key(&open.handle) => {
                 (tables.pool_handle(open.pool_handle, Capabilities::NONE)?.identity.uid, HANDLE_BYTES)
@@ -223,21 +228,23 @@ impl<E: Env> PoolService<E> {
         if standing.budget.is_some_and(|budget| after > (budget / 4).max(LITTLE_BYTES)) {
             standing.check(more, "end some programs or mounts")?;
         }
-        if after <= standing.little_bytes {
-            return pool.rdb.check_room(Room::ToOpen);
-        }
+        let is_first = standing.handle_bytes < FIRST_HANDLES_BYTES.min(standing.little_bytes);
+        let may_remove = is_first || matches!(command, Command::Connect { .. }) && self.is_administrator(uid);
         drop(tables);
-        self.spare_credits(pool)?;
-        pool.rdb.check_room(Room::ToOpenMany)
+        let room = if after <= standing.little_bytes {
+            Room::ToOpen
+        } else {
+            self.spare_credits(pool)?;
+            Room::ToOpenMany
+        };
+        pool.rdb.check_room(if may_remove { Room::ToRemove } else { room })
     }
 
     fn standing(&self, pool: &PoolState<E>, uid: u32) -> Result<Standing, Refusal> {
-        let held =
-            |pool: &PoolState<E>| (pool.accounts.borrow().of(uid), pool.tables.borrow().handle_bytes(uid));
-        let pools = self.pools.borrow();
-        let others = pools.values().filter(|other| self.session.is_some() && other.uuid != pool.uuid);
-        let (record_bytes, handle_bytes) =
-            others.map(|other| held(other)).fold(held(pool), |sum, more| (sum.0 + more.0, sum.1 + more.1));
+        let (record_bytes, handle_bytes) = match self.session {
+            Some(_) => (self.index.record_bytes.borrow().of(uid), self.index.handle_bytes.borrow().of(uid)),
+            None => (pool.accounts.borrow().totals.of(uid), pool.tables.borrow().handle_bytes.of(uid)),
+        };
         let budget = self.budget(pool, QuotaSubject::User(uid))?;
         let little_bytes = if self.env.has_defect(NO_METADATA_RESERVE) { 0 } else { LITTLE_BYTES };
         Ok(Standing { uid, record_bytes, handle_bytes, budget, little_bytes })

@@ -59,6 +59,6 @@ impl<E: Env> PoolState<E> {
     /// The users who pay for metadata of the pool, or have a budget of their own there.
     pub(in crate::pool_service) fn budget_subjects(&self) -> Vec<QuotaSubject> {
         let (accounts, tables) = (self.accounts.borrow(), self.tables.borrow());
-        accounts.users().map(QuotaSubject::User).chain(tables.budgets.keys().copied()).collect()
+        accounts.totals.users().map(QuotaSubject::User).chain(tables.budgets.keys().copied()).collect()
     }
 }

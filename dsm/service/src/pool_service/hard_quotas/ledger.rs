@@ -63,6 +63,10 @@ impl Holdings {
         }
     }
 
+    pub fn holder(&self, item: Uuid) -> Option<u32> {
+        self.holders.get(&item).copied()
+    }
+
     pub fn count(&self, holder: u32) -> u64 {
         self.by_holder.get(&holder).map_or(0, |items| items.len() as u64)
     }

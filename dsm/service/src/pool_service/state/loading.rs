@@ -71,9 +71,15 @@ impl<E: Env> PoolState<E> {
         let mut found: BTreeMap<Uuid, Found> = BTreeMap::new();
         let mut accounts = Accounts::default();
         accounts.open(POOL_ACCOUNT, tables.record.ownership.owner.uid);
+        let mut payers: BTreeMap<Uuid, u32> = BTreeMap::new();
+        rdb.for_each(Table::Main, &of_kind(Kind::Payer), |key, value| {
+            payers.insert(records::uuid_at(key, 0)?, records::decode(value)?);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Container), |key, value| {
             let (container, record) = (records::uuid_at(key, 0)?, records::decode::<ContainerRecord>(value)?);
-            accounts.open(container, record.ownership.owner.uid);
+            accounts.open(container, payers.remove(&container).unwrap_or(record.ownership.owner.uid));
             accounts.load(container, Table::Main, key, value);
             found.insert(container, Found::new(record));
             Ok::<(), Refusal>(())
@@ -165,6 +171,11 @@ impl<E: Env> PoolState<E> {
             }
             counted => counted?,
         }
+        rdb.for_each(Table::Main, &of_kind(Kind::Share), |key, value| {
+            accounts.load_share(records::uuid_at(key, 0)?, records::decode(value)?);
+            Ok::<(), Refusal>(())
+        })
+        .await?;
         rdb.for_each(Table::Main, &of_kind(Kind::Budget), |_, value| {
             tables.budgets.extend([records::decode::<(QuotaSubject, QuotaLimit)>(value)?]);
             Ok::<(), Refusal>(())

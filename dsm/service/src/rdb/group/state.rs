@@ -118,6 +118,7 @@ impl<E: Env> State<E> {
             Room::ToOpenMany => (25, log_bytes),
             Room::ToAddLittle => (27, log_bytes),
             Room::ToOpen => (28, log_bytes),
+            Room::ToRemove => (29, log_bytes),
         };
         let usage = self.store.pool().usage()?;
         let used = usage.arena_bytes - usage.arena_bytes_free;

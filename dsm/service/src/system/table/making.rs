@@ -141,7 +141,7 @@ impl<E: Env> Provisioner<E> {
             refused => refused,
         };
         match &made {
-            Ok(pool) => drop(self.service.pools.borrow_mut().insert(pool.uuid, pool.clone())),
+            Ok(pool) => self.service.add_pool(pool.clone()),
             Err(_) => self.pool_remove(request.uuid, &xstreams).await,
         }
         self.service.busy.borrow_mut().remove(&request.uuid);
