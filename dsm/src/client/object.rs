@@ -52,19 +52,32 @@ pub struct ObjectAddress {
 
 /// The changes of a [transaction](ObjectIo::transact).
 #[derive(Clone, Debug, Default)]
-pub struct Parts(Vec<u8>);
+pub struct Parts {
+    encoded: Vec<u8>,
+    /// The address with the highest ordinal, also among the removals of notes.
+    furthest: Option<ObjectAddress>,
+}
 
 impl Parts {
+    fn push(&mut self, at: ObjectAddress, procedure: Procedure, encode: impl FnOnce(&mut Vec<u8>)) {
+        self.reach(Some(at));
+        encode_part(&mut self.encoded, at.ordinal, procedure, encode);
+    }
+
+    fn reach(&mut self, at: Option<ObjectAddress>) {
+        self.furthest = self.furthest.into_iter().chain(at).max_by_key(|at| at.ordinal);
+    }
+
     /// Adds an update of one object; its records may be conditions.
     pub fn update(&mut self, at: ObjectAddress, dkey: &[u8], records: &[UpdateRecord<'_>]) {
-        encode_part(&mut self.0, at.ordinal, Procedure::Update, |body| {
+        self.push(at, Procedure::Update, |body| {
             encode_update(body, at.object, EPOCH_NOW, flags::LAST_WINS, dkey, records, None);
         });
     }
 
     /// Adds a punch, as of [`ObjectIo::punch`]; its records may be conditions.
     pub fn punch(&mut self, at: ObjectAddress, whole: u16, dkey: &[u8], records: &[UpdateRecord<'_>]) {
-        encode_part(&mut self.0, at.ordinal, Procedure::Punch, |body| {
+        self.push(at, Procedure::Punch, |body| {
             encode_punch(body, at.object, EPOCH_NOW, whole | flags::LAST_WINS, dkey, records);
         });
     }
@@ -72,8 +85,9 @@ impl Parts {
     /// Adds a note about an object that may be in use. Its users are `told` something. Once nobody uses it, `removal` is done:
     /// punches without conditions.
     pub fn note(&mut self, at: ObjectAddress, told: &[u8], removal: &Self) {
-        let bytes = [told, &removal.0].concat();
-        encode_part(&mut self.0, at.ordinal, Procedure::Note, |body| {
+        let bytes = [told, &removal.encoded].concat();
+        self.reach(removal.furthest);
+        self.push(at, Procedure::Note, |body| {
             let records = [UpdateRecord::Note(Note::new(told.len(), &bytes))];
             encode_update(body, at.object, EPOCH_NOW, flags::LAST_WINS, b"", &records, None);
         });
@@ -81,7 +95,7 @@ impl Parts {
 
     /// Bytes of all of them.
     pub fn bytes(&self) -> usize {
-        self.0.len()
+        self.encoded.len()
     }
 }
 
@@ -394,7 +408,7 @@ impl<E: Env> ObjectIo<E> {
                            in a transactional one, write in an epoch and commit it";
             return Err(DsmError::Invalid(message.to_owned()));
         }
-        let Parts(mut parts) = parts;
+        let Parts { encoded: mut parts, furthest } = parts;
         if parts.is_empty() {
             return Ok(());
         }
@@ -402,6 +416,9 @@ impl<E: Env> ObjectIo<E> {
             let message =
                 format!("a transaction holds at most {TRANSACT_BYTES_MAX} bytes, not {}", parts.len());
             return Err(DsmError::Invalid(message));
+        }
+        if let Some(at) = furthest.filter(|at| !self.is_mapped(*at) && self.is_mapped(leader)) {
+            self.find_participant(at).await?;
         }
         if self.container.stores_gathered() {
             flag_parts(&mut parts, true);

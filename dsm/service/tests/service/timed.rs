@@ -11,7 +11,7 @@ use daos_dsm::{
     },
 };
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{Clock, Env, IoBuffer, rpc::Status};
+use daos_xstream::{Clock, Env, IoBuffer, rpc::Status, timeout};
 use daos_xstream_sim::{Loss, SimEnv, seeds_of};
 
 pub async fn make(client: &Client, properties: ContainerProperties) {
@@ -233,6 +233,25 @@ fn a_transaction_over_two_targets_is_never_seen_by_half() {
             });
         }
     }
+}
+
+/// A forged entry named such a vpool as the home of its file. Each removal was repeated until its time limit.
+#[test]
+fn a_transaction_with_a_part_beyond_the_pool_fails_at_once() {
+    let cluster = Cluster::new(0);
+    cluster.run(&cluster.client(), |client| async move {
+        make(&client, ContainerProperties::default()).await;
+        let ((_handle, io), mut beyond) = (open(&client).await, Parts::default());
+        beyond.punch(at(77, kv(2)), flags::OBJECT, b"", &[]);
+        let mut noted = Parts::default();
+        noted.note(at(1, kv(2)), b"", &beyond);
+        for mut parts in [beyond, noted] {
+            parts.update(at(0, kv(1)), b"", &[UpdateRecord::Value { key: b"key", value: b"value" }]);
+            let clock = io.env().clock();
+            let made = timeout(clock, clock.now() + Duration::from_secs(1), io.transact(at(0, kv(1)), parts));
+            assert!(matches!(made.await, Ok(Err(DsmError::Invalid(_)))));
+        }
+    });
 }
 
 #[test]

@@ -28,7 +28,7 @@ impl<E: Env> ObjectIo<E> {
         mut bulk: Option<(IoBuffer, Access)>,
         encode: &dyn Fn(&mut Vec<u8>, Option<RemoteBuffer>),
     ) -> (Option<IoBuffer>, Result<Reply, DsmError>) {
-        if self.container.pool().map().targets().len() <= at.ordinal as usize {
+        if !self.is_mapped(at) {
             match self.learn_growth(at).await {
                 Ok(ordinal) => at.ordinal = ordinal,
                 Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),

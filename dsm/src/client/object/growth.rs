@@ -12,6 +12,19 @@ impl<E: Env> ObjectIo<E> {
         Self { failures, ..self }
     }
 
+    /// Whether the known map has a vpool at this address.
+    #[inline]
+    pub(super) fn is_mapped(&self, at: ObjectAddress) -> bool {
+        (at.ordinal as usize) < self.container.pool().map().targets().len()
+    }
+
+    /// Fails unless the newest map has the vpool of a transaction's part. Its leader would refuse each attempt as sent to a wrong place.
+    #[boxed]
+    pub(super) async fn find_participant(&self, at: ObjectAddress) -> Result<(), DsmError> {
+        self.container.pool().refresh_map().await?;
+        if self.is_mapped(at) { Ok(()) } else { self.learn_growth(at).await.map(drop) }
+    }
+
     /// Gets the map that has the vpools of an object, and says that the caller's is stale. A writer has their level made if need be.
     ///
     /// For a reader, nothing of a missing level was ever written. It gets the ordinal of another vpool, which says just that.

@@ -11,8 +11,8 @@ use crate::{
     rpc::{
         Malformed,
         object::{
-            EPOCH_NOW, Procedure, UpdateRecord, WATCHES_AT_ONCE, Watch, Watched, encode_part, encode_update,
-            encode_watch, flags,
+            EPOCH_NOW, Procedure, UpdateRecord, WATCHES_AT_ONCE, Watch, Watched, encode_update, encode_watch,
+            flags,
         },
         object_procedure as procedure,
     },
@@ -21,7 +21,7 @@ use crate::{
 impl Parts {
     /// Adds the condition that a watch is intact.
     pub fn watched(&mut self, at: ObjectAddress, watch: Watch<'_>) {
-        encode_part(&mut self.0, at.ordinal, Procedure::Update, |body| {
+        self.push(at, Procedure::Update, |body| {
             let start = body.len();
             encode_update(body, at.object, EPOCH_NOW, flags::LAST_WINS, b"", &[], None);
             watch.add_to(body, start);
@@ -30,7 +30,7 @@ impl Parts {
 
     /// As [`update`](Self::update), for new data: it needs room and quota even if other parts remove something.
     pub fn add(&mut self, at: ObjectAddress, dkey: &[u8], records: &[UpdateRecord<'_>]) {
-        encode_part(&mut self.0, at.ordinal, Procedure::Update, |body| {
+        self.push(at, Procedure::Update, |body| {
             encode_update(body, at.object, EPOCH_NOW, flags::LAST_WINS | flags::ADDS, dkey, records, None);
         });
     }
