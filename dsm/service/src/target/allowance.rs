@@ -22,7 +22,7 @@ use daos_vos::{Error, RECORD_BYTES};
 use daos_xstream::{
     Env,
     rpc::{Responder, Status},
-    sync::Semaphore,
+    sync::{Permit, Semaphore},
 };
 use uuid::Uuid;
 
@@ -149,10 +149,10 @@ impl Allowance {
     async fn borrow(
         self: &Rc<Self>,
         change: Change<'_, '_>,
-        ask: impl AsyncFnOnce(Cost) -> Result<(), Refusal>,
+        ask: impl AsyncFnOnce(Cost, Rc<Permit>) -> Result<(), Refusal>,
     ) -> Result<Option<Pending>, Refusal> {
         let (cost, asked_before) = (change.hard_cost(), self.questions.get());
-        let _turn = self.turn.acquire().await;
+        let turn = Rc::new(self.turn.acquire().await);
         if self.take(change) {
             return Ok(Some(self.pending(change)));
         }
@@ -167,7 +167,7 @@ impl Allowance {
         self.questions.update(|questions| questions + 1);
         self.asker.set(Asker::Waiting(cost));
         let asking = Asking(self, cost);
-        match (ask(cost).await, asking.end()) {
+        match (ask(cost, turn.clone()).await, asking.end()) {
             (Err(refusal), None) => {
                 if matches!(refusal.status, Status::NO_SPACE | Status::TRY_AGAIN) {
                     self.refused.replace(Some((self.questions.get(), cost, refusal.clone())));
@@ -251,13 +251,13 @@ impl<E: Env> ObjectService<E> {
         }
         while !allowance.take(change) {
             let asker = self.target.siblings.ordinal(pool);
-            let ask = async |cost| {
+            let ask = async |cost, turn| {
                 check_awaited(&self.env, responder)?;
                 let question = match allowance.left.get() {
                     Left::Hard(_) => Question::Loan { pool, container, asker, cost },
                     _ => Question::Allowance { pool, container, asker },
                 };
-                self.target.shared.ask_for_room(handle.uid, question).await
+                self.target.shared.ask_for_room(handle.uid, turn, question).await
             };
             let asked = Box::pin(allowance.borrow(change, ask)).await;
             check_awaited(&self.env, responder)?;

@@ -9,7 +9,7 @@ use daos_xstream::{
     Class, Clock, Defect, Env, Spawn, Time,
     rpc::Status,
     spawn_joined,
-    sync::Semaphore,
+    sync::{Permit, Semaphore},
     telemetry::{Counter, Metrics},
     timeout,
 };
@@ -132,15 +132,20 @@ impl<E: Env> Shared<E> {
 
     /// Asks for room under a quota, in one of the user's places. Root needs none, since its mounts serve all users.
     ///
-    /// The place stays taken until the answer comes, also if the caller gives up.
-    pub async fn ask_for_room(self: &Rc<Self>, uid: Option<u32>, question: Question) -> Result<(), Refusal> {
+    /// The place and the container's `turn` stay taken until the answer comes, also if the caller gives up.
+    pub async fn ask_for_room(
+        self: &Rc<Self>,
+        uid: Option<u32>,
+        turn: Rc<Permit>,
+        question: Question,
+    ) -> Result<(), Refusal> {
         let place = match uid.filter(|uid| *uid != 0 && !self.env.has_defect(UNLIMITED_WAITS)) {
             Some(uid) => Some(self.quota_questions.of(uid, QUOTA_QUESTIONS_MAX).acquire().await),
             None => None,
         };
         let shared = self.clone();
         let asked = spawn_joined(self.env.scheduler(), Class::Foreground, "ask for room", async move {
-            let _place = place;
+            let _held = (place, turn);
             shared.ask(question).await.map(drop)
         });
         asked.await.unwrap_or_else(|_| Err(Status::TRY_AGAIN.into()))

@@ -296,6 +296,8 @@ fn a_mount_that_has_stopped_gathering_waits_for_no_aggregation() {
             both(store, stop).await.0
         });
         assert_eq!(stored.expect("it ends").ok(), is_stored.then_some(Ok(())), "{defects:?}");
+        let questions = system.0.engines.iter().flat_map(Node::tasks).filter(|task| *task == "ask for room");
+        assert_eq!(questions.count(), 2, "one for each container");
     }
 }
 
