@@ -343,7 +343,8 @@ impl<E: Env> PoolService<E> {
         ask.is_known.set(pool.calls.borrow().outcome(request).is_some());
         let apply = || pool.apply_once((request, self.env.clock().now()), command, &self.limits_in_force());
         let apply = || self.marking_strangers((pool, ask.handle), command, apply);
-        self.within_budget((pool, Some(ask.handle)), command, || self.noting_activity(pool, command, apply))
+        let asking = (!matches!(command, Command::Owner { asking: None, .. })).then_some(ask.handle);
+        self.within_budget((pool, asking), command, || self.noting_activity(pool, command, apply))
     }
 
     /// Answers a target.

@@ -7,13 +7,14 @@ use daos_dsm::{
     client::{Caller, ClientConfig, ContainerHandle, DsmError, OpenOptions, PoolHandle, PoolSpec, Service},
     rpc::{
         control::{ContainerProperties, PropertiesSet, Schedule},
+        credits::{CreditRequest, CreditVerb},
         object::EPOCH_NOW,
         quotas::{QuotaAmount, QuotaLimit, QuotaSubject},
     },
 };
 use daos_dsm_service::{NO_METADATA_RESERVE, ServiceConfig};
 use daos_xstream::{
-    join_all,
+    both, join_all,
     rpc::{Endpoint, EndpointConfig, Status},
 };
 use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
@@ -323,6 +324,45 @@ fn givers_and_guests_go_on_paying_after_a_restart() {
         }
         assert_eq!(after_restart(), [0; 3]);
     }
+}
+
+/// The first giver went on paying for a container that others had passed on.
+#[test]
+fn who_passes_a_gift_on_pays_for_it() {
+    let site = Site::new(false, 64 * MIB);
+    site.in_tank(ALICE, async |pool| make(pool, "gift").await.set_owner(Some(BOB), None).await)
+        .expect("given");
+    site.in_tank(BOB, async |pool| open(pool, "gift").await.set_owner(Some(BOB + 1), None).await)
+        .expect("given");
+    site.restart();
+    let [alice, bob] = [ALICE, BOB].map(|uid| site.amount(uid).used);
+    assert!(alice == 0 && bob >= KIB, "{alice}, {bob}");
+}
+
+/// Such a request passed for an administrator's: its label left no mark, and the owner paid.
+#[test]
+fn a_request_whose_handle_is_closed_while_it_waits_changes_nothing() {
+    let site = Site::new(true, 64 * MIB);
+    site.in_tank(BOB, async |pool| {
+        let acl = "A::EVERYONE@:rwtTaA".parse().ok();
+        pool.container_create(Some(label("shared")), ContainerProperties::default(), acl).await.expect("made")
+    });
+    site.in_tank(ALICE, async |pool| {
+        let (asking, holder) = (open(pool, "shared").await, open(pool, "shared").await);
+        let verb = CreditVerb::Ask { least: 0, wanted: MIB };
+        let credit = holder.credit(CreditRequest { number: 1, verb }).await.expect("an answer");
+        assert!(credit.is_some_and(|credit| credit.bytes > 0));
+        let set = PropertiesSet { label: Some(label("bob")), quota: Some(32 * MIB), ..Default::default() };
+        let close = async {
+            let recalled = holder.credit(CreditRequest { number: 2, verb: CreditVerb::Wait }).await;
+            assert!(recalled.expect("an answer").is_some_and(|credit| credit.is_recalled));
+            asking.clone().close().await.expect("closed");
+            holder.clone().close().await.expect("closed");
+        };
+        let refusal = both(asking.properties_set(&set), close).await.0.expect_err("its handle is closed");
+        assert_eq!(refusal.status(), Status::BAD_HANDLE);
+        open(pool, "shared").await;
+    });
 }
 
 /// A gift, or a shared container with a new label, passed as its owner's home.

@@ -178,7 +178,10 @@ impl<E: Env> PoolService<E> {
         if !matches!(command, Command::Release { .. } | Command::Owner { .. }) {
             self.spare_credits(pool)?;
         }
-        let user = asking.and_then(|handle| pool.tables.borrow().user_of(handle));
+        // The request may have waited, and its handle be closed by now. It must not pass for one without a user.
+        let user = asking
+            .map(|handle| pool.tables.borrow().user_of(handle).ok_or(Status::BAD_HANDLE))
+            .transpose()?;
         // Gateways and mounts of administrators act for the owner.
         let user = user.filter(|uid| !self.is_administrator(*uid));
         pool.accounts.borrow_mut().open(POOL_ACCOUNT, pool.tables.borrow().record.ownership.owner.uid);
@@ -194,11 +197,11 @@ impl<E: Env> PoolService<E> {
         if let Command::Owner { uid: Some(to), asking, .. } = command {
             owners.1 = *to;
             // An ordinary user pays for a gift until it is accepted. Otherwise gifts would get round the giver's budget, and could use up another's.
-            if user.is_none_or(|uid| uid == *to) && *to != payer {
-                payers.1 = *to;
-                if asking.is_some() {
-                    self.standing(pool, *to)?.check(share, "that user has to remove something first")?;
-                }
+            if user.is_none_or(|uid| uid == *to) || *to != owner {
+                payers.1 = user.unwrap_or(*to);
+            }
+            if payers.1 != payer && asking.is_some() {
+                self.standing(pool, payers.1)?.check(share, "that user has to remove something first")?;
             }
         }
         let standing = self.standing(pool, user.unwrap_or(payer))?;
