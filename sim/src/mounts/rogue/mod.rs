@@ -62,6 +62,9 @@ const SECRET: &str = "SECRET";
 const LIVES: usize = 3;
 /// How long after the rogue's end its requests may go on. The longest wait of a service is 30 seconds.
 const AFTERMATH_MAX: Duration = Duration::from_secs(60);
+/// Looks at what the engines hold: how many before the rogue begins, and the longest pause between two.
+const SAMPLES_AT_REST: u32 = 8;
+const SAMPLE_PAUSE_US_MAX: u64 = 260_000;
 const REQUESTS: &str = "requests";
 const BYTES: &str = "bytes of buffers";
 /// So many seeds get each procedure as far as the rogue may get.
@@ -196,12 +199,29 @@ fn held_by(system: &System) -> BTreeMap<&'static str, u64> {
     held
 }
 
+/// The same after a random pause. A fixed one could meet each heartbeat.
+fn sample(system: &System) -> Result<BTreeMap<&'static str, u64>, Stopped> {
+    system.sim.run_for(Duration::from_micros(system.sim.choose(SAMPLE_PAUSE_US_MAX)))?;
+    Ok(held_by(system))
+}
+
+/// The most that idle engines hold.
+fn held_at_rest(system: &System) -> Result<BTreeMap<&'static str, u64>, Stopped> {
+    let mut most = BTreeMap::new();
+    for _ in 0..SAMPLES_AT_REST {
+        for (what, count) in sample(system)? {
+            most.entry(what).and_modify(|most: &mut u64| *most = count.max(*most)).or_insert(count);
+        }
+    }
+    most.extend([(REQUESTS, 0), (BYTES, 0)]);
+    Ok(most)
+}
+
 /// Each of these must come down to what it was, at some moment. Engines have work of their own now and then.
 fn await_rest(system: &System, known: &Known, before: &BTreeMap<&'static str, u64>) -> Result<(), Stopped> {
     let (end, mut left) = (system.sim.elapsed() + AFTERMATH_MAX, held_by(system));
     while !left.is_empty() && system.sim.elapsed() < end {
-        system.sim.run_for(Duration::from_millis(130))?;
-        let held = held_by(system);
+        let held = sample(system)?;
         left.retain(|what, _| held.get(what).unwrap_or(&0) > before.get(what).unwrap_or(&0));
         left.iter_mut().for_each(|(what, count)| *count = held[what]);
     }
@@ -241,8 +261,7 @@ fn play(system: &System, known: &Rc<Known>) -> Result<(), Stopped> {
     };
     let vpools = count_vpools()?;
     sim.run_for(Duration::from_secs(1))?;
-    let mut before = held_by(system);
-    before.extend([(REQUESTS, 0), (BYTES, 0)]);
+    let mut before = held_at_rest(system)?;
 
     let (users, forger, rogue) = (start_users(false), node_of(FORGER), node_of(ROGUE));
     let has_read = start((system, &forger), known, forgery::live);
