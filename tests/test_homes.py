@@ -96,7 +96,7 @@ def test_a_gift_is_no_home_until_it_is_accepted(engine, folder):
         assert given.returncode == 0, given.stderr
         refused = mount_by_helper(home, "/home/daemon")
         assert refused.returncode == 1 and f"has its owner or label from user {MALLORY}" in refused.stderr
-        engine.run("dmg", "container", "set-owner", "--user", DAEMON, "tank", home.label)
+        engine.run(*refused.stderr.split("accept it: ")[1].splitlines()[0].split())
         assert mount_by_helper(home, "/home/daemon").returncode == 0
 
 

@@ -159,6 +159,11 @@ impl Dfuse {
         for option in self.options.iter().filter(|option| !option.is_empty()) {
             mount.apply(option)?;
         }
+        if mount.timeout.is_zero() {
+            return Err(wrong(
+                "with a timeout of 0 each call would fail; give it at least 1 second".to_owned(),
+            ));
+        }
         let has = |word: &str| self.options.iter().any(|option| option == word);
         if has("sync") || has("dirsync") {
             (mount.writes_back, mount.names_mode) = (false, true);
@@ -242,6 +247,12 @@ mod tests {
         assert_eq!(table.moment, Some(Moment::Epoch(Epoch(7))));
         assert!(table.is_read_only && table.is_for_all);
         assert_eq!((table.options, table.directory), (vec!["nosuid".to_owned()], Some("/d".into())));
+    }
+
+    #[test]
+    fn a_timeout_of_zero_is_refused() {
+        assert!(mount("a/b /m --timeout 0").is_err() && mount("a/b /m -o timeout=0").is_err());
+        assert!(mount("a/b /m --timeout 1").is_ok());
     }
 
     #[test]

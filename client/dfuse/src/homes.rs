@@ -35,7 +35,7 @@ pub async fn check_owner(container: &Container, mount: &Mount) -> Result<(), Fai
     let reason = match (owner, stranger) {
         (_, Some(stranger)) if owner == 0 || mount.residents.contains(&owner) => {
             remedy = format!(
-                "accept it: daos container set-owner --user {owner} {} {}",
+                "accept it: dmg container set-owner --user {owner} {} {}",
                 mount.pool, mount.container
             );
             format!("has its owner or label from user {stranger}")

@@ -440,7 +440,7 @@ pub enum PoolCommand {
     ///
     /// A quota counts all containers of its owner, with history, snapshots and 200 bytes for each record. It holds at once,
     /// also for programs that run. Only administrators can change it. Limits that you leave out stay as they are.
-    /// Mounts with write-back may accept writes for one more second; fsync then fails.
+    /// Mounts with write-back first store what they have gathered. One that does not answer for 10 s is evicted, and loses that.
     #[command(after_help = "Examples:\n  dmg pool set-quota tank --default-user 10GiB --containers 20\n  \
                             dmg pool set-quota tank --user alice 1TiB --metadata 64MiB\n  dmg pool set-quota tank --user alice default")]
     #[command(
