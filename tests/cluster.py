@@ -11,7 +11,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -34,6 +34,13 @@ def lay_out_python_package(site: Path, programs_folder: Path | None = None) -> N
     """Puts the Python package `daos` into the folder `site`, as a wheel would, but without the wheel's metadata."""
     shutil.copytree(REPOSITORY / "client/python/python/daos", site / "daos", ignore=shutil.ignore_patterns("__pycache__", "*.so"))
     (site / "daos/_daos.abi3.so").symlink_to(((programs_folder or programs()) / "lib_daos.so").resolve(strict=True))
+
+
+def detach_everywhere(point: Path) -> None:
+    """Ends the copies of an unmounted mount. The mount namespace of another test may have one, and would keep `dfuse` running."""
+    with suppress(OSError):
+        point.rmdir()
+        point.mkdir()
 
 
 def wait_until(what: str, condition: Callable[[], T], seconds: float = TIMEOUT_SECONDS) -> T:
@@ -98,6 +105,7 @@ class System:
             yield point
         finally:
             self.run("umount", "--lazy", point)
+            detach_everywhere(point)
 
     def logs(self) -> str:
         """The last lines of each engine's log."""

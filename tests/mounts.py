@@ -6,7 +6,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from cluster import TIMEOUT_SECONDS, Engine, wait_until
+from cluster import TIMEOUT_SECONDS, Engine, detach_everywhere, wait_until
 
 
 class Home:
@@ -41,6 +41,7 @@ class Home:
     def unmount(self, point: Path) -> int:
         """Unmounts, and returns the exit code of `dfuse`."""
         self.engine.run("umount", point)
+        detach_everywhere(point)
         return self.processes[point].wait(TIMEOUT_SECONDS)
 
     def shell(self, folder: Path, script: str, user: int = 0) -> subprocess.CompletedProcess[str]:
@@ -55,6 +56,7 @@ class Home:
 
     def _end(self, point: Path) -> None:
         self.engine.run("umount", "--lazy", point, check=False)
+        detach_everywhere(point)
         process = self.processes[point]
         try:
             process.wait(20)
