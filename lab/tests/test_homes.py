@@ -16,7 +16,7 @@ def as_user(machine, user, script, check=True):
 
 
 def test_a_home_appears_on_first_use(machine):
-    make_pool, make_home, mount_on_demand = guide("homes.md")
+    make_pool, make_home, _accept, mount_on_demand = guide("homes.md")
     machine.run(f"""id bob || useradd bob
         dmg system init --yes --targets 1 --drives {machine.drive_path(0)}
         systemctl enable --now daos-engine; dmg storage format""")
