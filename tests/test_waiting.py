@@ -34,6 +34,8 @@ def test_a_command_ends_at_its_time_limit_and_names_the_engine(engine):
 @pytest.mark.parametrize("how", [signal.SIGSTOP, signal.SIGKILL])
 def test_a_command_says_that_it_waits(engine, how):
     engine.process.send_signal(how)
+    # On a busy machine its threads go on serving until one of them has taken the signal.
+    os.waitid(os.P_PID, engine.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
     done = engine.run("dmg", "pool", "list", check=False, env={**engine.environment, "DAOS_TIMEOUT": "8"}, timeout=30)
     assert done.stderr.count("dmg: still waiting for engine 0") == 1, done
 

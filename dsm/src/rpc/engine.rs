@@ -206,7 +206,7 @@ pub struct Joined {
     pub has_to_stop: bool,
 }
 
-/// Counts the releases that add messages between engines, or stored formats. An engine also works at the feature level before its own.
+/// Counts the releases that add messages between engines, or stored formats. An engine also works at the feature levels before its own.
 ///
 /// `docs/dev/protocol.md` has the rules for a release that raises it.
 pub const FEATURE_LEVEL: u32 = 3;

@@ -1,9 +1,9 @@
-//! Engines of two neighbouring releases in one system.
+//! Engines of several releases in one system.
 //!
 //! # Invariants
 //!
-//! * The system works at one feature level. Each of its engines has that level or the next one.
-//! * That level rises when every engine whose storage is not given up has joined with the next one. It never falls.
+//! * The system works at one feature level. Each of its engines has that level or a higher one. So each release opens the systems of all earlier ones.
+//! * That level rises when every engine whose storage is not given up has joined with a higher one. It never falls.
 
 use daos_dsm::rpc::engine::Join;
 use daos_xstream::{Bug, Env, rpc::Status};
@@ -48,13 +48,12 @@ impl<E: Env> Roster<E> {
     /// Refuses an engine that has this feature level, unless it can work in the system.
     pub(super) fn check_features(&self, own: u32) -> Result<(), Refusal> {
         let level = self.feature_level()?;
-        let remedy = match own.checked_sub(level) {
-            Some(0 | 1) => return Ok(()),
-            Some(_) => "upgrade all engines to the releases in between first",
-            None => "all its engines were upgraded, so upgrade this one, too",
-        };
+        if own >= level {
+            return Ok(());
+        }
         let text = format!(
-            "this engine's release has feature level {own}, and the system works at {level}; {remedy}"
+            "this engine's release has feature level {own}, and the system works at {level}; \
+             all its engines were upgraded, so upgrade this one, too"
         );
         Err(Refusal::new(MISFIT, text))
     }
@@ -68,17 +67,14 @@ impl<E: Env> Roster<E> {
         self.raise_features()
     }
 
-    /// Switches the next feature level on, if all engines have it. The session settles it.
+    /// Switches on each further feature level that all engines have. The session settles it.
     pub(super) fn raise_features(&self) -> Result<(), Refusal> {
-        let level = self.feature_level()?;
-        let is_due = self.service.config.feature_level() > level
-            && (self.engines_behind()?.is_empty() || self.service.env.planted(Bug::EarlyFeatures));
-        if is_due {
-            tracing::info!(
-                level = level + 1,
-                "all engines have the new release; its features are switched on"
-            );
-            self.register.note_feature_level(None, level + 1)?;
+        for level in self.feature_level()? + 1..=self.service.config.feature_level() {
+            if !self.engines_behind()?.is_empty() && !self.service.env.planted(Bug::EarlyFeatures) {
+                break;
+            }
+            tracing::info!(level, "all engines have the new release; its features are switched on");
+            self.register.note_feature_level(None, level)?;
         }
         Ok(())
     }

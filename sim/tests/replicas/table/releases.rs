@@ -1,4 +1,4 @@
-//! Engines of two neighbouring releases in one system.
+//! Engines of several releases in one system.
 
 use daos_dsm::rpc::engine::FEATURE_LEVEL;
 
@@ -53,16 +53,23 @@ fn engines_are_upgraded_one_by_one_while_clients_write() {
     });
 }
 
+/// Such engines were refused, so a stored system opened only in the release after its own.
 #[test]
-fn an_engine_that_skips_a_release_or_goes_back_too_late_is_refused() {
+fn a_system_skips_a_release() {
     let system = System::new(0, ENGINES);
     let told = begin_writing(&system);
-    let refusal = system.install(0, NEXT + 1).expect("it is refused");
-    assert!(refusal.contains("releases in between"), "{refusal}");
-    assert_eq!(
-        [system.start_as(0, NEXT), system.install(1, NEXT), system.install(2, NEXT)],
-        [None, None, None]
-    );
+    assert_eq!([system.install(0, NEXT + 1), system.install(1, NEXT + 1)], [None, None]);
+    assert_eq!(system.features(), (FEATURE_LEVEL, 2));
+    assert_eq!(system.install(2, NEXT + 1), None);
+    assert_eq!(system.features(), (NEXT + 1, 0));
+    check_all(&system, &told);
+}
+
+#[test]
+fn an_engine_that_goes_back_too_late_is_refused() {
+    let system = System::new(0, ENGINES);
+    let told = begin_writing(&system);
+    assert_eq!([0, 1, 2].map(|rank| system.install(rank, NEXT)), [None, None, None]);
     let refusal = system.install(1, FEATURE_LEVEL).expect("it is refused");
     assert!(refusal.contains("upgrade this one"), "{refusal}");
     assert_eq!(system.start_as(1, NEXT), None);
