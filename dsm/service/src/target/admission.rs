@@ -4,6 +4,7 @@
 //!
 //! * A gathered change is admitted like any other. It draws on its handle's credit only if that fails, or waits for a quota.
 //! * A mount that stores for a recall never waits for a quota. That may take an aggregation, and the mount would be evicted.
+//! * The wait for a quota ends with its handle. It keeps the files of the vpool open, and the count may need the next primary.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use daos_xstream::{Clock, Either, Env, race, rpc::Responder};
 use super::{Handle, allowance::Pending, check_awaited, cost::Change, margin::Taken, object::ObjectService};
 use crate::{refusal::Refusal, wait_canaries::LOAN_BEFORE_CREDIT};
 
-/// How often a gathered change that waits for a quota asks whether its mount has stopped gathering.
-const DRAW_AGAIN: Duration = Duration::from_millis(500);
+/// How often a change that waits for a quota looks at its caller, its handle and its credit.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// A change that is admitted, and has not ended.
 pub(super) struct Admitted {
@@ -45,16 +46,9 @@ impl<E: Env> ObjectService<E> {
         responder: &Responder<E>,
     ) -> Result<Admitted, Refusal> {
         let (shared, pool, bytes) = (&self.target.shared, handle.pool, change.room());
-        let may_draw =
-            handle.margin.is_kept() && change.is_gathered() && !self.env.has_defect(LOAN_BEFORE_CREDIT);
         let ordinary = async {
             // The quota first: what it refuses must not lower the margin.
-            let drawn = async {
-                match may_draw {
-                    true => Box::pin(self.draw_once_stopped(handle, call, change, responder)).await,
-                    false => std::future::pending().await,
-                }
-            };
+            let drawn = async { Box::pin(self.while_charged(handle, call, change, responder)).await };
             let charged = match race(self.charge(handle, call, change, responder), drawn).await {
                 Either::First(charged) => charged?,
                 Either::Second(drawn) => return drawn,
@@ -74,25 +68,28 @@ impl<E: Env> ObjectService<E> {
         }
     }
 
-    /// Admits a gathered change as soon as its mount has stopped gathering. It recalls no credit.
-    async fn draw_once_stopped(
+    /// Ends the wait for a quota: with its caller or its handle, or by a draw as soon as its mount has stopped gathering.
+    async fn while_charged(
         &self,
         handle: &Handle<E>,
         call: Option<CallNumber>,
         change: Change<'_, '_>,
         responder: &Responder<E>,
     ) -> Result<Admitted, Refusal> {
-        let (draw, clock) = (self.draw_of(handle, call, change), self.env.clock());
+        let (shared, clock) = (&self.target.shared, self.env.clock());
         loop {
-            let charged = Some(handle.allowance.pending(change));
-            let drawn =
-                handle.margin.ask_to_draw(&self.target.shared, (handle.pool, handle.uuid), draw, false);
-            if let Ok(Some(room)) = drawn.await {
-                return Ok(Admitted { _charged: charged, _room: room });
+            if change.is_gathered() && handle.margin.is_kept() && !self.env.has_defect(LOAN_BEFORE_CREDIT) {
+                let (charged, draw) =
+                    (Some(handle.allowance.pending(change)), self.draw_of(handle, call, change));
+                if let Ok(Some(room)) =
+                    handle.margin.ask_to_draw(shared, (handle.pool, handle.uuid), draw, false).await
+                {
+                    return Ok(Admitted { _charged: charged, _room: room });
+                }
             }
-            drop(charged);
-            clock.sleep_until(clock.now() + DRAW_AGAIN).await;
+            clock.sleep_until(clock.now() + LOOK_AGAIN).await;
             check_awaited(&self.env, responder)?;
+            handle.check_open().map_err(|(status, text)| Refusal::new(status, text))?;
         }
     }
 

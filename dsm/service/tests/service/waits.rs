@@ -301,6 +301,29 @@ fn a_mount_that_has_stopped_gathering_waits_for_no_aggregation() {
     }
 }
 
+/// It kept the files of its vpool open. After a hand-over the vpool could not open, and the count of the quota waited for that.
+#[test]
+fn a_change_waits_for_a_quota_no_longer_than_its_handle_is_open() {
+    let system = Shared::new(&[]);
+    system.overfill(1);
+    let waiting = || {
+        system
+            .0
+            .engines
+            .iter()
+            .flat_map(Node::tasks)
+            .filter(|task| matches!(*task, "bulk update" | "wait for room"))
+            .count()
+    };
+    assert_eq!(waiting(), 1);
+    system.run(ALICE, async |service, _| {
+        let handle = connect(&service).await.container_open(name("full0"), OpenOptions::WRITE).await;
+        handle.expect("opened").close_others().await.expect("closed");
+    });
+    system.rest(1000);
+    assert_eq!(waiting(), 0);
+}
+
 #[test]
 fn a_user_with_many_full_containers_leaves_places_for_the_quotas_of_others() {
     for (defects, is_served) in [(&[][..], true), (&[UNLIMITED_WAITS], false)] {
