@@ -114,7 +114,7 @@ def nfs(nodes):
         printf '[nfsd]\\ngrace-time=10\\nlease-time=10\\n' >/etc/nfs.conf
         clients={client.address}
         {export}
-        chmod 1777 /mnt/daos/tank/shared""")
+        chmod 777 /mnt/daos/tank/shared""")
     client.run(f"mkdir nfs; mount -t nfs4 {server.address}:/mnt/daos/tank/shared nfs")
     yield server, client
     client.run("umount --lazy nfs")
