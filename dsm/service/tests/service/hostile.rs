@@ -512,8 +512,21 @@ fn a_note_whose_removal_is_impossible_is_refused_or_forgotten() {
                 parts.note(file, b"", &removal);
                 io.transact(file, parts).await
             };
-            // The library takes this refusal for a pool that is growing, and tries until its time is over.
-            assert_eq!(timed::status(note(1000).await), Some(Status::TIMED_OUT));
+            // The library sends no note for a vpool that its map lacks.
+            let (mut removal, mut parts, mut body) = (Vec::new(), Vec::new(), Vec::new());
+            let (now, last_wins) = (object::EPOCH_NOW, object::flags::LAST_WINS);
+            object::encode_part(&mut removal, 1000, object::Procedure::Punch, |part| {
+                object::encode_punch(part, kv(1), now, last_wins | object::flags::OBJECT, b"", &[]);
+            });
+            object::encode_part(&mut parts, 0, object::Procedure::Note, |part| {
+                let records = [UpdateRecord::Note(object::Note::new(0, &removal))];
+                encode_update(part, array(1), now, last_wins, b"", &records, None);
+            });
+            object::encode_transact(&mut body, &parts, None);
+            body[..16].copy_from_slice(&[5, 1].map(u64::to_le_bytes).concat());
+            let transact = Opcode::new(rpc::module::OBJECT, rpc::object_procedure::TRANSACT);
+            let sent = Hostile::new(&client).await.send(transact, io.container().handle(), &body).await;
+            assert_eq!(status(sent), Status::BAD_TARGET);
             note(1).await.expect("only the removal shows what is wrong");
             let clock = client.caller.endpoint().env().clock();
             clock.sleep_until(clock.now() + Duration::from_secs(1)).await;

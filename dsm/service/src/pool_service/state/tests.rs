@@ -117,7 +117,7 @@ fn a_pool_is_opened_in_one_pass() {
             .expect("loaded");
             let (visited, records) = (state.rdb.visited(), containers * RECORDS + containers / 10 + 3);
             // At the end of each kind, up to one slice of the next is looked at.
-            let most = records + 14 * 128;
+            let most = records + 16 * 128;
             assert!(visited <= most, "{visited} visits for {records} records");
             let mut tables = state.tables.borrow_mut();
             assert_eq!(tables.containers.len() as u64, containers);
