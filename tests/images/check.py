@@ -44,7 +44,9 @@ def upgrade(engines: Engines, manifest: Manifest) -> None:
         else:
             engines.start(ABSENT_RANK)
         engines.wait_for_redundancy()
-        wait_until("the system has the newest features", lambda: not engines.json("dmg", "system", "get-prop")["engines_upgraded"])
+        wait_until(
+            "the system has the newest features", lambda: not engines.json("dmg", "system", "get-prop")["engines_upgraded"]
+        )
     if "drives" in manifest:
         assert engines.drives_in_use() == manifest["drives"]
     if "streams" in manifest:
