@@ -44,6 +44,8 @@ for part in ${1:-engine cluster membership mounts history accounting rogue disks
         for seed in 1968 2529; do sim --cluster --seed "$seed"; done
         # A term begins while its pool is being destroyed.
         sim --cluster --seed 10331
+        # The same on an engine that does not know the time yet.
+        sim --cluster --seed 16729614
         # A page is damaged together with its checksum before a failover.
         sim --cluster --seed 14560
         # The leader changes while a primary closes in order.

@@ -23,7 +23,7 @@ use daos_dsm::{
         target::{Answer, Order},
     },
 };
-use daos_xstream::{Bug, Env, join_all, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, Time, join_all, rpc::Status};
 use uuid::Uuid;
 
 use self::primary::{Closing, Primary};
@@ -54,14 +54,16 @@ struct Hosting<E: Env> {
     guests: RefCell<Guests<E>>,
     /// The last term of each vpool here, and whether it has ended in order.
     terms: RefCell<BTreeMap<VpoolName, (u64, bool)>>,
+    /// When pools were closed while the engine did not know the time. Their replicas could not be fenced by it.
+    closed_early: RefCell<BTreeMap<Uuid, Time>>,
     /// The counts of the primaries that have ended.
     past: Cell<TargetUsage>,
 }
 
 impl<E: Env> Default for Hosting<E> {
     fn default() -> Self {
-        let (primaries, guests, terms, past) = Default::default();
-        Self { primaries, guests, terms, past }
+        let (primaries, guests, terms, closed_early, past) = Default::default();
+        Self { primaries, guests, terms, closed_early, past }
     }
 }
 
@@ -272,6 +274,7 @@ impl<E: Env> Host<E> {
         term: u64,
         opening: Opening,
     ) -> Result<Answer, Refusal> {
+        self.unless_closed_early(vpool.pool, term)?;
         // A repeated order finds the primary that the first one has made.
         let _ = self.vacate(vpool, term).await;
         let primary = match self.hosting.in_term(vpool, term) {
@@ -301,9 +304,23 @@ impl<E: Env> Host<E> {
         Answer::Closed { is_clean: *last == (term, true) }
     }
 
+    /// Refuses a term that began before its pool was closed here, at the start of the engine. It would leave files of a destroyed pool.
+    fn unless_closed_early(&self, pool: Uuid, term: u64) -> Result<(), Refusal> {
+        let Some(closed) = self.hosting.closed_early.borrow().get(&pool).copied() else { return Ok(()) };
+        let since_us = self.env.clock().now().since(closed).as_micros() as u64;
+        match self.time_us() {
+            0 => Err(Refusal::new(Status::TRY_AGAIN, "the engine is starting")),
+            now_us if term < now_us.saturating_sub(since_us) => Err(ended()),
+            _ => Ok(()),
+        }
+    }
+
     /// Lets go of all replicas of a pool that is being destroyed.
     async fn close_replicas(&self, pool: Uuid) {
         let Ok(replicas) = self.replicas() else { return };
+        if self.time_us() == 0 {
+            self.hosting.closed_early.borrow_mut().insert(pool, self.env.clock().now());
+        }
         self.hosting.abort_pool(pool).await;
         // The numbers of a new pool begin with the time, and grow slower than that.
         replicas.close_pool(pool, self.time_us()).await;
