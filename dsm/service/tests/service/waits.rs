@@ -135,7 +135,7 @@ impl Shared {
         })
     }
 
-    /// The timely success of Bob's open, and of his snapshot after it.
+    /// Whether another user's open succeeds in time, and the snapshot after that open.
     fn serves_bob(&self) -> (bool, bool) {
         self.run(BOB, async |service, env| {
             let clock = env.clock();

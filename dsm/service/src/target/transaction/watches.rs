@@ -35,7 +35,7 @@ pub(in crate::target) type WatchKey = (Uuid, ObjectId, Watched);
 
 struct Watch {
     key: WatchKey,
-    /// Who has a claim on it. Never empty.
+    /// The tenants with a claim on the watch. Never empty.
     tenants: Vec<TenantName>,
 }
 
