@@ -28,7 +28,7 @@ const FACILITIES: [(&[&str], &[&str]); 16] = [
     (&["vos"], &["daos_vos", "daos_umem", "daos_dsm_service::target", "daos_dsp_service::open_files"]),
     (&["csum"], &["daos_dsm_service::target::scrub"]),
     (&["bio"], &["daos_xstream::media", "daos_xstream_uring::media"]),
-    (&["rebuild"], &["daos_dsr_service::copies", "daos_parity"]),
+    (&["rebuild"], &["daos_dsr_service", "daos_parity"]),
     (&["security"], &["daos_xstream_secure"]),
     (&["client"], &["daos_dsm::client"]),
     (&["telem"], &["daos_engine::http"]),

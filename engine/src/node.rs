@@ -280,7 +280,7 @@ impl Node {
             drives::reports::Findings::new(&scope);
         }
         if config.membership.is_some() {
-            env.media().copy_to(daos_dsr_service::replicas::start(&endpoint, rank));
+            env.media().copy_to(daos_dsr_service::start(&endpoint, rank));
             daos_parity::start(&endpoint, daos_parity::SiteConfig { rank, storage: superblock.uuid });
         }
         if env.core() == CoreId(0) {

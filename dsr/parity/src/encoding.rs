@@ -12,7 +12,7 @@ use std::{
 };
 
 use daos_dsm_service::Refusal;
-use daos_dsr_service::copies::Pace;
+use daos_dsr_service::Pace;
 use daos_types::ObjectId;
 use daos_vos::{Container, Error, FarBlocks, Movable, MoveAnchor};
 use daos_xstream::{BLOCK_BYTES, Env, Time, join_all, rpc::Status};

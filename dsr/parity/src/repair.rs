@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use daos_dsm::client::new_uuid;
 use daos_dsm_service::Refusal;
-use daos_dsr_service::copies::Pace;
+use daos_dsr_service::Pace;
 use daos_vos::Error;
 use daos_xstream::{Bug, Env, join_all, rpc::Status};
 use uuid::Uuid;

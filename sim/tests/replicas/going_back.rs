@@ -1,7 +1,7 @@
 //! Disks go back to an earlier image, or lie about flushes.
 
 use daos_dsm_service::{BELIEVED_ROW, OVERWRITTEN_FORK};
-use daos_dsr_service::copies::BELIEVED_REGIONS;
+use daos_dsr_service::BELIEVED_REGIONS;
 use daos_xstream::Defect;
 use daos_xstream_sim::DiskImage;
 

@@ -775,7 +775,7 @@ impl System {
     fn plant_in_table(&self, bug: Bug) {
         self.sim.plant(bug);
         self.sim.plant(daos_dsm_service::BELIEVED_ROW);
-        self.sim.plant(daos_dsr_service::copies::BELIEVED_REGIONS);
+        self.sim.plant(daos_dsr_service::BELIEVED_REGIONS);
     }
 
     fn run_a_moment(&self) {

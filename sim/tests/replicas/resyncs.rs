@@ -3,7 +3,7 @@
 mod writes;
 
 use daos_dsm::rpc::members::Rebuild;
-use daos_dsr_service::copies::{
+use daos_dsr_service::{
     FORGOTTEN_UNDO, LATE_COMPARISON, RESTARTED_UNDO, UNPROVEN_RESYNC, UNREAD_REPLICA, VOLATILE_UNDO,
 };
 use daos_vos::{FOREIGN_FRAME, UNASKED_FRAME};

@@ -1,6 +1,6 @@
 //! A replica that comes back gets what has changed, whoever has served meanwhile, and however often its resync breaks off.
 
-use daos_dsr_service::copies::{Absences, LATE_ABSENCE, UNFLUSHED_PROGRESS, UNINHERITED_REGIONS};
+use daos_dsr_service::{Absences, LATE_ABSENCE, UNFLUSHED_PROGRESS, UNINHERITED_REGIONS};
 use daos_xstream::Defect;
 
 use super::*;

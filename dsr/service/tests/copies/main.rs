@@ -12,7 +12,7 @@ use std::{
 };
 
 use daos_dsm::rpc::hosting::VpoolName;
-use daos_dsr_service::copies::{Destination, Holder, PIECE_BYTES, Sender, Senders, Stamp};
+use daos_dsr_service::{Destination, Holder, PIECE_BYTES, Sender, Senders, Stamp};
 use daos_types::{Checksum, Cookie, Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType, Writer, WriterKind};
 use daos_vos::{
     Conflict, Data, Error, FetchRequest, Fetched, KeyUpdate, MediaKind, Pool, PoolOptions, Update, Value,

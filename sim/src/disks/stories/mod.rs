@@ -10,7 +10,7 @@ mod reverts;
 
 use daos_drives::canaries::*;
 use daos_dsm_service::{BELIEVED_ROW, OVERWRITTEN_FORK, metadata_canaries::*};
-use daos_dsr_service::copies::{BELIEVED_REGIONS, FORGOTTEN_UNDO};
+use daos_dsr_service::{BELIEVED_REGIONS, FORGOTTEN_UNDO};
 use daos_vos::UNASKED_FRAME;
 
 use super::{Checked, Cluster, Play, Promise, Story};

@@ -2,7 +2,7 @@
 
 use daos_dsm::{client::UNAWAITED_CELL, rpc::properties::SystemProperty};
 use daos_dsr::client::CellOrder;
-use daos_dsr_service::copies::UNTOLD_FAILURE;
+use daos_dsr_service::UNTOLD_FAILURE;
 use daos_vos::UNREPEATED_CLAIM;
 
 use super::*;

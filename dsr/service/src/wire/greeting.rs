@@ -1,0 +1,76 @@
+//! What a holder says of its replica when a session begins.
+
+use daos_dsm::rpc::control;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    records::{
+        doubts::{Compact, Doubts},
+        stamp::{Copied, Stamp, StampId},
+    },
+    resync::progress::Unfinished,
+};
+
+/// Set by a sender that takes a [`Greeting`]. A holder of release 0.2.0 ignores it, and answers with an optional stamp.
+pub const FLAG_GREETING: u16 = 2;
+/// The first byte of a greeting. That of an option is 0 or 1.
+const TAG: u8 = 2;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Greeting {
+    stamp: Option<(StampId, Compact)>,
+    /// The sessions that it knows to have been in sync with it.
+    pub in_sync: Vec<u64>,
+    /// Of a replica without a stamp.
+    pub unfinished: Option<Unfinished>,
+    /// The holder knows the steps from [`Step::Commit`](super::Step::Commit) on.
+    #[serde(skip)]
+    pub is_current: bool,
+}
+
+impl Greeting {
+    pub fn new(stamp: Option<&Stamp>) -> Self {
+        Self { stamp: stamp.map(|stamp| (stamp.id(), Compact(stamp.doubts()))), ..Self::default() }
+    }
+
+    pub fn stamp(&self) -> Option<Stamp> {
+        let (StampId { life, session }, Compact(doubts)) = self.stamp.clone()?;
+        Some(Stamp { life, copied: session.map(|session| Copied { session, doubts }) })
+    }
+
+    /// Under which name the list of absences may know the replica, and where it says itself that it may differ.
+    pub fn past(&self) -> Option<(StampId, &Doubts)> {
+        let unfinished = self.unfinished.as_ref().map(|unfinished| (unfinished.id, &unfinished.left.0));
+        self.stamp.as_ref().map(|(id, doubts)| (*id, &doubts.0)).or(unfinished)
+    }
+
+    /// The answer to a call with these flags. Dirty regions get coarser until it fits.
+    pub fn encode(mut self, flags: u16, bytes_max: usize) -> Vec<u8> {
+        let is_wanted = flags & FLAG_GREETING != 0;
+        loop {
+            let answer =
+                if is_wanted { control::encode(&(TAG, &self)) } else { control::encode(&self.stamp()) };
+            if answer.len() <= bytes_max {
+                return answer;
+            }
+            let unfinished = self.unfinished.iter_mut().flat_map(|it| [&mut it.left, &mut it.unproven]);
+            let all = unfinished.chain(self.stamp.iter_mut().map(|(_, doubts)| doubts));
+            if !all
+                .max_by_key(|doubts| doubts.0.run_count())
+                .is_some_and(|doubts| is_wanted && doubts.0.coarsen())
+            {
+                self = Self::default();
+            }
+        }
+    }
+
+    /// An answer that cannot be read says nothing of the replica.
+    pub fn decode(answer: &[u8]) -> Self {
+        match answer {
+            [TAG, greeting @ ..] => {
+                Self { is_current: true, ..control::decode(greeting).unwrap_or_default() }
+            }
+            stamp => Self::new(control::decode::<Option<Stamp>>(stamp).ok().flatten().as_ref()),
+        }
+    }
+}
