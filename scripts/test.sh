@@ -3,7 +3,7 @@
 #
 #   --quick   only format, lints and the Rust tests
 #   --full    also all seeds and the long checks: soak, chaos, packages, the guide, programs on a mount, fuzzing, sanitizers
-#   NAME      only the checks whose name contains it, such as sim, python or dsm/service
+#   NAME      only the checks whose name contains it, such as sim, python or dsm/control
 #
 # It needs root, for mounts, namespaces and other users. docs/dev/testing.md says what is tested.
 set -euo pipefail

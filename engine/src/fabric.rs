@@ -4,21 +4,16 @@
 
 use daos_dsm::access::Revocations;
 use daos_xstream::{CoreId, FabricError, Pair, WallTime};
-use daos_xstream_local::{LocalFabric, LocalOptions, LocalServer};
+use daos_xstream_local::{LocalOptions, LocalServer};
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use daos_xstream_secure::{BulkEncryption, Keys, Role, Secret, Secure, Who};
-use daos_xstream_uring::UringEnv;
 
 use crate::{
     config::{Config, Network},
     descriptors::{self, Shares},
 };
 
-/// What an xstream is reached by. The cheaper one to poll comes first.
-pub type NodeFabric = Pair<Option<LocalFabric>, Option<Secure<OfiFabric>>>;
-
-/// The world that the engine's services run in.
-pub type NodeEnv = UringEnv<NodeFabric>;
+pub use daos_engine_data::{NodeEnv, NodeFabric};
 
 /// Makes the endpoints of all xstreams.
 pub struct FabricMaker {

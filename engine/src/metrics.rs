@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos_dsm_service::{FindingKind, Host, MirrorLag, ScrubUsage, Survey, SystemUsage};
+use daos_dsm_service::{FindingKind, Host, MirrorLag, ScrubUsage, SystemUsage};
 use daos_vos::CacheUsage;
 use daos_xstream::{
     Class, Clock, CoreId, CounterKind, Env, Fabric, Spawn,
@@ -63,7 +63,7 @@ fn publish_findings(env: &NodeEnv, metrics: &Metrics) {
     let (gauges, own) = (Vec::from_iter(FindingKind::ALL.iter().map(gauge)), env.clone());
     env.scheduler().spawn(Class::Background, "count findings", async move {
         loop {
-            let survey = Survey::of(&own).await;
+            let survey = daos_engine_control::survey(&own).await;
             gauges.iter().for_each(|(kind, gauge)| gauge.set(survey.count(*kind)));
             let pause =
                 SURVEY_PAUSE + SURVEY_PAUSE_PER_VPOOL * u32::try_from(survey.vpools).unwrap_or(u32::MAX);

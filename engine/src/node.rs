@@ -26,13 +26,13 @@ use daos_dsm_service::Audit;
 use daos_xstream::{
     Address, Class, Clock, CoreId, Credentials, Either, Env, Fabric, Rng, Spawn, race,
     rpc::{
-        Endpoint, EndpointConfig, PROTOCOL_VERSION, RANK_ANY, Status,
+        Endpoint, PROTOCOL_VERSION, RANK_ANY, Status,
         system::{KeyRequest, SystemInfo, SystemService, UNFORMATTED},
     },
     telemetry::Registry,
 };
 use daos_xstream_secure::{Role, Secret, Who};
-use daos_xstream_uring::{Config as WorldConfig, Shutdown, UringRng, run};
+use daos_xstream_uring::{Config as WorldConfig, Shutdown, UringRng};
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -205,24 +205,19 @@ impl Node {
         let fabrics = FabricMaker::new(config, *shares, guard)?;
         let mut world = WorldConfig::new(config.targets, storage.directory());
         world.cpus = config.cpus()?;
-        run(
-            &world,
-            shutdown,
-            |xstream| fabrics.make(xstream),
-            |env| {
-                let node = self.clone();
-                async move {
-                    if let Err(error) = node.xstream(&env).await {
-                        locked(&node.0.failure).get_or_insert(format!("{error:#}"));
-                        node.0.shutdown.request();
-                    }
-                    // Offline work may have been interrupted within a commit.
-                    if !mounting::is_offline(&node.0.config) {
-                        drives::Manager::close(&env).await;
-                    }
+        daos_engine_data::run(&world, shutdown, &|xstream| fabrics.make(xstream), &|env| {
+            let node = self.clone();
+            Box::pin(async move {
+                if let Err(error) = node.xstream(&env).await {
+                    locked(&node.0.failure).get_or_insert(format!("{error:#}"));
+                    node.0.shutdown.request();
                 }
-            },
-        )?;
+                // Offline work may have been interrupted within a commit.
+                if !mounting::is_offline(&node.0.config) {
+                    drives::Manager::close(&env).await;
+                }
+            })
+        })?;
         match locked(&self.0.failure).take() {
             Some(failure) => Err(anyhow::anyhow!(failure)),
             None => Ok(()),
@@ -234,7 +229,7 @@ impl Node {
         if mounting::is_offline(&self.0.config) {
             return self.work_offline(env).await;
         }
-        let endpoint = Endpoint::new(env, EndpointConfig::default());
+        let endpoint = daos_engine_data::open_endpoint(env);
         // Clients may look here for an engine whose disk is lost. They find it elsewhere.
         endpoint.set_starting(true);
         let node = self.clone();
@@ -280,13 +275,12 @@ impl Node {
             drives::reports::Findings::new(&scope);
         }
         if config.membership.is_some() {
-            env.media().copy_to(daos_dsr_service::start(&endpoint, rank));
-            daos_parity::start(&endpoint, daos_parity::SiteConfig { rank, storage: superblock.uuid });
+            daos_engine_data::start_redundancy(&endpoint, rank, superblock.uuid);
         }
         if env.core() == CoreId(0) {
             let (node, own) = (self.clone(), env.clone());
             env.scheduler().spawn(Class::Service, "await an order to stop", async move {
-                daos_dsm_service::stop_ordered(&own).await;
+                daos_engine_control::stop_ordered(&own).await;
                 tracing::info!("an administrator stops this engine");
                 own.clock().sleep_until(own.clock().now() + daos_dsm_service::STOP_GRACE).await;
                 node.0.shutdown.request();

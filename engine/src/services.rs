@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use daos_dsm::{access::Revocations, rpc::contacts::ContactBook};
-use daos_dsm_service as service;
 use daos_dsm_service::{ServiceConfig, SystemConfig};
+use daos_engine_control as control;
 use daos_types::show_size;
 use daos_xstream::{
     Either, Env, race,
@@ -58,7 +58,7 @@ pub async fn enrol(
 ) -> anyhow::Result<Option<u32>> {
     let system = system(env, config, &Revocations::default())?.context("only a system gives ranks")?;
     loop {
-        match race(env.stop_requested(), service::enrol(endpoint, &system, storage)).await {
+        match race(env.stop_requested(), control::enrol(endpoint, &system, storage)).await {
             Either::First(()) => return Ok(None),
             Either::Second(Ok(rank)) => return Ok(Some(rank)),
             Either::Second(Err(refusal)) if refusal.status == Status::EXISTS => return Err(refusal.into()),
@@ -73,7 +73,7 @@ pub async fn enrol(
 pub async fn take_over(endpoint: &Endpoint<NodeEnv>, config: &Config) -> anyhow::Result<()> {
     let system = system(endpoint.env(), config, &Revocations::default())?;
     let system = system.context("this engine is alone already: its server file has no mgmt_svc_replicas")?;
-    let (term, last) = service::take_over(endpoint, &system).await?;
+    let (term, last) = control::take_over(endpoint, &system).await?;
     println!(
         "This engine's copy of the metadata ends with change {last} of term {term}. Start the engine as usual: the system goes on with that.\n\
          What was acknowledged later may be missing: pools, containers, snapshots, access lists, commits. dmg pool list shows what is there.\n\
@@ -116,8 +116,8 @@ pub async fn start(
         system: system(env, config, revocations)?,
         ..ServiceConfig::default()
     };
-    daos_dsp_service::offer(env);
-    Ok(service::start(env, endpoint, config).await?)
+    daos_engine_data::offer_files(env);
+    Ok(control::start(endpoint, config).await?)
 }
 
 /// The users who may manage pools: root, who runs the engine, and whom its server file names.
@@ -131,5 +131,5 @@ pub fn administrators(config: &Config) -> Vec<u32> {
 
 /// Closes what the services have open, so that the next start has nothing to replay.
 pub async fn stop(env: &NodeEnv) -> anyhow::Result<()> {
-    Ok(service::stop(env).await?)
+    Ok(control::stop(env).await?)
 }

@@ -11,7 +11,6 @@ use std::{
 use daos_drives::{Manager, simulated::SimDrive};
 use daos_dsm::{pool_map::TargetId, rpc::hosting::VpoolName};
 use daos_dsm_service::{Mirror, MirrorNews, Refusal, Replicas, Replication, ServiceConfig, Work};
-use daos_parity::SiteConfig;
 use daos_xstream::{CoreId, Env, rpc::Endpoint};
 use daos_xstream_sim::{Node, SimEnv};
 use uuid::Uuid;
@@ -67,9 +66,9 @@ impl Machines {
             let (watcher, terms) = (owner.clone(), self.terms.clone());
             let prepare = move |endpoint: &Endpoint<SimEnv>| {
                 if is_member {
-                    endpoint.env().media().copy_to(daos_dsr_service::start(endpoint, rank as u32));
+                    daos_sim_engine::start_replication(endpoint, rank as u32);
                     Watched::start(endpoint.env(), rank, watcher, terms);
-                    daos_parity::start(endpoint, SiteConfig { rank: rank as u32, storage });
+                    daos_sim_engine::start_parity(endpoint, rank as u32, storage);
                 }
             };
             async move {

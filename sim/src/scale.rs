@@ -232,7 +232,7 @@ impl System {
             let config = daos_sim_engine::member(&nodes[..REPLICAS], rank, &ServiceConfig::default());
             nodes[rank].start(|env| {
                 let prepare = move |endpoint: &Endpoint<SimEnv>| {
-                    endpoint.env().media().copy_to(daos_dsr_service::start(endpoint, rank as u32));
+                    daos_sim_engine::start_replication(endpoint, rank as u32);
                 };
                 let started = daos_sim_engine::serve_with(env, config.clone(), Box::new(prepare));
                 async move { started.await.expect("the services start") }

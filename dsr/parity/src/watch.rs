@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
 use daos_dsm::rpc::cells::{self, CellCount, HoldersAsked, Weaknesses};
-use daos_dsm_service::{Refusal, ask_for_holders, ask_for_paused_pools, report_weaknesses};
+use daos_dsm_base::{leader::leader, refusal::Refusal};
 use daos_xstream::{Class, CoreId, Env, Mailbox, Media, Spawn, join_all, race, rpc::Status, submit_to};
 use uuid::Uuid;
 
@@ -54,10 +54,10 @@ async fn exchange<E: Env>(
 ) -> Result<Duration, Refusal> {
     let (env, host) = (site.env(), site.in_service().await);
     asked.life = host.life();
-    let mut list = ask_for_holders(env, asked).await?;
+    let mut list = leader(env)?.holders(asked.clone()).await?;
     while list.more {
         let next =
-            ask_for_holders(env, &HoldersAsked { skip: list.holders.len() as u32, ..asked.clone() }).await?;
+            leader(env)?.holders(HoldersAsked { skip: list.holders.len() as u32, ..asked.clone() }).await?;
         if next.edition != list.edition {
             return Err(Status::TRY_AGAIN.into());
         }
@@ -65,7 +65,7 @@ async fn exchange<E: Env>(
         list.holders.extend(next.holders);
     }
     let has_stops = list.holders.iter().any(|holder| holder.is_stopped);
-    let paused = if has_stops { ask_for_paused_pools(env).await? } else { None };
+    let paused = if has_stops { leader(env)?.paused_pools().await? } else { None };
     let list = Arc::new(list);
     let told = (0..env.mailbox().cores()).map(|core| {
         let (list, paused) = (list.clone(), paused.clone());
@@ -80,7 +80,7 @@ async fn exchange<E: Env>(
     *has_weaknesses |= !all.weaknesses.is_empty();
     if *has_weaknesses {
         let found = all.weaknesses.iter().copied().take(WEAKNESSES_MAX).collect();
-        report_weaknesses(env, Weaknesses { rank: asked.rank, life: asked.life, found }).await?;
+        leader(env)?.report_weaknesses(Weaknesses { rank: asked.rank, life: asked.life, found }).await?;
         *has_weaknesses = !all.weaknesses.is_empty();
     }
     let holders = site.holders();
@@ -128,7 +128,8 @@ async fn sweep<E: Env>(site: Rc<Site<E>>) {
             let (life, edition) = (site.in_service().await.life(), site.holders().edition);
             let pools = names.iter().filter_map(|name| name.parse().ok()).collect();
             let asked = HoldersAsked { rank, life, edition, pools, ..HoldersAsked::default() };
-            for pool in ask_for_holders(env, &asked).await.unwrap_or_default().destroyed {
+            let holders = async { leader(env)?.holders(asked).await };
+            for pool in holders.await.unwrap_or_default().destroyed {
                 if let Err(error) = env.media().remove(&format!("{FOLDER}/{pool}")).await {
                     tracing::warn!(%pool, %error, "cells of a destroyed pool are left for now");
                 }

@@ -5,13 +5,13 @@ use std::{
     io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, FileExt, FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
 use daos_devices::{Dax, Kernel};
-use daos_drives::{CLUSTER_BYTES, LABEL_BYTES, Label, LabelError, Source};
+use daos_drives::{CLUSTER_BYTES, LABEL_BYTES, Label, LabelError};
 use daos_dsm::rpc::node::DriveEntry;
+use daos_engine_data::{DriveSource, dax_source, kernel_source};
 use daos_machine::Contents;
 use daos_types::show_size;
 use daos_xstream::{BLOCK_BYTES, IoBuffer};
@@ -22,7 +22,6 @@ use rustix::{
 
 use crate::{
     config::{Config, DriveClass, DriveConfig},
-    fabric::NodeEnv,
     storage::DRIVE_FILE,
 };
 
@@ -37,7 +36,7 @@ pub trait Medium {
     /// Writes whole blocks, durably.
     fn write_at(&self, offset: u64, bytes: &IoBuffer) -> io::Result<()>;
     /// Its first `bytes`, for the xstreams.
-    fn into_source(self: Box<Self>, bytes: u64) -> io::Result<Arc<dyn Source<NodeEnv>>>;
+    fn into_source(self: Box<Self>, bytes: u64) -> io::Result<DriveSource>;
 }
 
 /// What a format would destroy.
@@ -200,10 +199,10 @@ impl Medium for Claimed {
         self.file.write_all_at(bytes.as_slice(), offset).and_then(|()| self.file.sync_all())
     }
 
-    fn into_source(self: Box<Self>, bytes: u64) -> io::Result<Arc<dyn Source<NodeEnv>>> {
+    fn into_source(self: Box<Self>, bytes: u64) -> io::Result<DriveSource> {
         Ok(match self.drive.class {
-            DriveClass::Dcpm { emulated } => Arc::new(Dax::map(self.file, bytes, emulated)?),
-            _ => Arc::new(Kernel::new(self.file, self.drive.path.display().to_string(), bytes)?),
+            DriveClass::Dcpm { emulated } => dax_source(Dax::map(self.file, bytes, emulated)?),
+            _ => kernel_source(Kernel::new(self.file, self.drive.path.display().to_string(), bytes)?),
         })
     }
 }

@@ -27,13 +27,11 @@ use medium::{Holding, Medium};
 
 use crate::{
     config::{Config, DriveClass, DriveConfig},
-    fabric::NodeEnv,
     node::random_uuid,
     storage::StorageError,
 };
 
-pub type Found = daos_drives::Found<NodeEnv>;
-pub type Manager = daos_drives::Manager<NodeEnv>;
+pub use daos_engine_data::{Found, Manager};
 
 /// How long a start waits for a drive: the writes of a killed engine keep its claim until they have ended.
 const START_PATIENCE: Duration = Duration::from_secs(60);

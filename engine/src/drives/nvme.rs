@@ -10,16 +10,14 @@ use std::{
 };
 
 use daos_devices::{Nvme, NvmeAddress, Spdk};
-use daos_drives::{CLUSTER_BYTES, LABEL_BYTES, Label, LabelError, Source};
+use daos_drives::{CLUSTER_BYTES, LABEL_BYTES, Label, LabelError};
+use daos_engine_data::{DriveSource, nvme_source};
 use daos_machine::Contents;
 use daos_xstream::{BLOCK_BYTES, IoBuffer};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::medium::Medium;
-use crate::{
-    config::{Config, DriveConfig},
-    fabric::NodeEnv,
-};
+use crate::config::{Config, DriveConfig};
 
 /// SPDK gets memory for so many drives more than the server file lists.
 const ADDED_DRIVES: usize = 8;
@@ -94,7 +92,7 @@ impl Medium for Claimed {
         self.0.write_at(offset, bytes.as_slice()).map_err(io::Error::other)
     }
 
-    fn into_source(self: Box<Self>, _bytes: u64) -> io::Result<Arc<dyn Source<NodeEnv>>> {
-        Ok(self.0)
+    fn into_source(self: Box<Self>, _bytes: u64) -> io::Result<DriveSource> {
+        Ok(nvme_source(self.0))
     }
 }

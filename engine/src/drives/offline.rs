@@ -52,14 +52,14 @@ pub async fn move_to_drives(env: &NodeEnv, storage: &Storage, config: &Config) -
             show_size(before.capacity())
         );
         env.media().remove(WITNESS).await?;
-        Manager::open(env, before.uuid, found).await?;
+        daos_engine_data::open_drives(env, before.uuid, found).await?;
         let mut paths = Vec::new();
         FOLDERS.iter().try_for_each(|folder| list_files(storage.directory(), folder, &mut paths))?;
         for path in &paths {
             // This waits for the last writes of an engine that was killed.
             open_alone(env, path).await?;
         }
-        env.media().own().mount(Manager::volume(env).await);
+        daos_engine_data::mount_drives(env).await;
         for (number, path) in (1..).zip(&paths) {
             println!("copying file {number} of {}: {}", paths.len(), path.escape_debug());
             copy(env, path).await.with_context(|| format!("copying {path}; the folder is unchanged"))?;
@@ -131,7 +131,7 @@ pub async fn restore_folder(env: &NodeEnv, storage: &Storage, config: &Config) -
     let superblock: Superblock =
         serde_json::from_slice(&identity).context("the engine of these drives has never served")?;
     superblock.check(config)?;
-    Manager::open(env, engine, super::find(config, engine)?).await?;
+    daos_engine_data::open_drives(env, engine, super::find(config, engine)?).await?;
     storage.write_superblock(&superblock)?;
     println!("The folder belongs to engine {engine} again. Start the engine as usual.");
     Ok(())

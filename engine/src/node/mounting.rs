@@ -57,12 +57,12 @@ impl Node {
             let superblock = locked(&self.0.superblock).clone().context("the storage is not formatted")?;
             self.0.storage.keep_drives()?;
             let found = std::mem::take(&mut *locked(&self.0.drives));
-            let manager = Manager::open(env, superblock.uuid, found).await?;
+            let manager = daos_engine_data::open_drives(env, superblock.uuid, found).await?;
             let identity = serde_json::to_vec(&superblock)?;
             Manager::call(env, async |manager| manager.set_identity(identity).await).await?;
             drives::reports::publish(env, manager, self.0.config.drives.clone(), metrics);
         }
-        env.media().own().mount(Manager::volume(env).await);
+        daos_engine_data::mount_drives(env).await;
         Ok(())
     }
 

@@ -51,7 +51,7 @@ impl Node {
                 && book.get().is_none()
                 && !self.0.storage.directory().join("system").exists()
             {
-                daos_dsm_service::find_system(endpoint, &system).await;
+                daos_engine_control::find_system(endpoint, &system).await;
                 if let Some(superblock) =
                     locked(&self.0.superblock).as_mut().filter(|_| book.seated().is_some())
                 {

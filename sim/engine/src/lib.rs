@@ -40,8 +40,18 @@ pub fn serve_with(
         });
         daos_dsp_service::offer(&env);
         prepare(&endpoint);
-        service::start(&env, &endpoint, config).await
+        service::start(&env, &endpoint, config, service::start_host).await
     })
+}
+
+/// Starts the replication of one xstream, before its services.
+pub fn start_replication(endpoint: &Endpoint<SimEnv>, rank: u32) {
+    endpoint.env().media().copy_to(daos_dsr_service::start(endpoint, rank));
+}
+
+/// Starts the parity tier of one xstream, before its services.
+pub fn start_parity(endpoint: &Endpoint<SimEnv>, rank: u32, storage: Uuid) {
+    daos_parity::start(endpoint, daos_parity::SiteConfig { rank, storage });
 }
 
 /// Ends the services of one xstream, so that the system hears of it.

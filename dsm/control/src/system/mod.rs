@@ -1,0 +1,301 @@
+//! The services of a system: who runs them, which pools there are, how they are made and destroyed.
+//!
+//! | | a development engine ([`alone`]) | a system of several engines ([`several`]) |
+//! |---|---|---|
+//! | who runs the services | the only engine | the one whose replica of the metadata leads |
+//! | metadata of a pool | in the pool's own vpool | in records that replicas agree on |
+//! | which pools there are | folders with a marker file | records, too |
+
+use std::rc::Rc;
+
+use daos_dsm::rpc::{
+    engine::Asked,
+    target::{Advice, Question},
+};
+use daos_xstream::{
+    Class, CoreId, Env, Spawn, race,
+    rpc::{Endpoint, Status},
+    submit_to,
+};
+
+use self::{
+    accounts::Accounts,
+    cells::Cells,
+    clocks::Clocks,
+    desk::Desk,
+    joining::Membership,
+    maintenance::Maintenance,
+    maps::Maps,
+    pools::Provisioner,
+    register::Register,
+    roster::{Member, Roster},
+    table::Steering,
+    users::Keys,
+    weak_data::WeakData,
+};
+use crate::{
+    audit::Audit,
+    pool_service::{PoolService, ServiceConfig},
+    refusal::Refusal,
+    target::{Ask as AskServices, Host, HostSetup, StartHost},
+};
+
+mod accounts;
+mod alone;
+mod apart;
+mod caches;
+mod cells;
+mod clocks;
+mod desk;
+mod disks;
+mod engine_timeout;
+mod fault_domains;
+mod features;
+mod founding;
+mod joining;
+mod jump;
+mod leader;
+mod leaving;
+mod leftovers;
+mod maintenance;
+mod management;
+mod maps;
+mod members;
+mod metadata;
+mod nodes;
+mod notices;
+mod offers;
+mod orphans;
+mod pauses;
+mod pools;
+mod properties;
+mod register;
+mod removal;
+mod reopening;
+mod resize;
+mod roster;
+mod seats;
+mod several;
+mod shares;
+mod stopping;
+mod survey;
+mod table;
+mod time_keeping;
+mod tombstones;
+mod top;
+mod users;
+mod vpools;
+mod weak_data;
+mod wishes;
+
+pub use cells::{HASTY_VERDICT, ask_for_holders};
+pub use members::SystemUsage;
+pub use offers::LATE_OFFER;
+pub use pauses::ask_for_paused_pools;
+pub use removal::REUSED_RANK;
+pub use seats::{enrol, find_system, take_over};
+pub use stopping::{STOP_GRACE, stop_ordered};
+pub use survey::{FindingKind, Survey};
+pub use table::{BELIEVED_ROW, OVERWRITTEN_FORK};
+pub use weak_data::report_weaknesses;
+pub use wishes::EARLY_DRAIN;
+
+/// Engines that are told something at a time, if that is not urgent.
+const ENGINES_AT_ONCE: usize = 64;
+
+/// The services while this engine has them. It hands each request to one of its parts, and each part uses only those before it.
+struct System<E: Env> {
+    service: Rc<PoolService<E>>,
+    register: Rc<Register<E>>,
+    roster: Rc<Roster<E>>,
+    clocks: Clocks<E>,
+    keys: Rc<Keys<E>>,
+    maps: Rc<Maps<E>>,
+    accounts: Rc<Accounts<E>>,
+    cells: Rc<Cells<E>>,
+    weak_data: WeakData<E>,
+    steering: Rc<Steering<E>>,
+    provisioner: Provisioner<E>,
+    membership: Membership<E>,
+    maintenance: Maintenance<E>,
+}
+
+/// Starts what runs on one xstream. To be called once on every xstream of the engine, at the same time. On the service xstream (core 0)
+/// it returns once the pools can be used. `start_host` is [`daos_dsm_target::start`].
+pub async fn start<E: Env>(
+    env: &E,
+    endpoint: &Endpoint<E>,
+    config: ServiceConfig,
+    start_host: StartHost<E>,
+) -> Result<(), Refusal> {
+    if let Some(audit) = env.locals().get::<Audit<E>>().filter(|_| env.core() == CoreId(0)) {
+        audit.start(config.system.is_none());
+    }
+    let several = config.system.as_ref().map(|system| several::Links::open(endpoint, &config, system));
+    if several.is_some() {
+        daos_dsm_base::leader::offer(env, Rc::new(leader::LeaderOf(env.clone())));
+    }
+    let ask = several.as_ref().map_or_else(|| to_services(env), several::Links::to_leader);
+    let ServiceConfig { rank, memory_bytes, open_files, scrub, .. } = config;
+    let (media, engines) = (config.media.clone(), several.as_ref().map(|links| links.engines()));
+    start_host(endpoint, HostSetup { rank, media, memory_bytes, open_files, scrub, ask, engines })?;
+    if let Some(links) = several {
+        let may_have_founded = config.rank == 0 && env.core() == CoreId(0);
+        links.start(config).await?;
+        return if may_have_founded { founding::finish(env).await } else { Ok(()) };
+    }
+    if env.core() != CoreId(0) {
+        return Ok(());
+    }
+    let desk = Desk::open(endpoint, None);
+    alone::start(env, config, &desk).await
+}
+
+/// Ends what [`start`] began on one xstream: nothing is served any more, and nothing is left for the next start to replay.
+pub async fn stop<E: Env>(env: &E) -> Result<(), Refusal> {
+    if let Some(links) = env.locals().get::<several::Links<E>>() {
+        links.hand_vpools_over().await;
+    }
+    if let Some(endpoint) = Endpoint::of(env) {
+        endpoint.stop();
+    }
+    if let Some(links) = env.locals().get::<several::Links<E>>() {
+        links.leave().await;
+    }
+    if let Some(desk) = env.locals().get::<Desk<E>>() {
+        desk.set(None);
+    }
+    if let Some(audit) = env.locals().get::<Audit<E>>().filter(|_| env.core() == CoreId(0)) {
+        audit.stop();
+    }
+    match env.locals().get::<Host<E>>() {
+        Some(host) => host.orders().stop().await,
+        None => Ok(()),
+    }
+}
+
+/// How a target asks the services of its own engine: they are on core 0.
+fn to_services<E: Env>(env: &E) -> AskServices {
+    let env = env.clone();
+    Rc::new(move |question: Question| {
+        let env = env.clone();
+        Box::pin(async move {
+            let asked = submit_to(&env, CoreId(0), move |env: &E| {
+                let desk = env.locals().get::<Desk<E>>();
+                async move {
+                    match desk {
+                        Some(desk) => desk.advise(question).await,
+                        None => Err(Status::TRY_AGAIN.into()),
+                    }
+                }
+            });
+            asked.await?
+        })
+    })
+}
+
+impl<E: Env> System<E> {
+    fn new(service: Rc<PoolService<E>>, register: Register<E>) -> Rc<Self> {
+        let register = Rc::new(register);
+        let roster = Roster::new(&service, &register);
+        let keys = Keys::new(&service, &register, &roster);
+        let maps = Maps::new(&service, &roster);
+        let accounts = Accounts::new(&service, &register, &roster);
+        let cells = Cells::new(&service, &register, &roster);
+        let steering = Steering::new(&service, &register, &roster, &accounts, &cells);
+        let provisioner = Provisioner {
+            orphans: orphans::Orphans::new(&service, &register, &roster),
+            cleared: Default::default(),
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            maps: maps.clone(),
+            accounts: accounts.clone(),
+            steering: steering.clone(),
+        };
+        let membership = Membership::new(&service, &register, &roster, &keys, &maps, &steering);
+        let maintenance = Maintenance {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            maps: maps.clone(),
+            accounts: accounts.clone(),
+            cells: cells.clone(),
+            steering: steering.clone(),
+        };
+        Rc::new(Self {
+            clocks: Clocks::new(&service, &roster),
+            weak_data: WeakData::new(&service, &roster),
+            service,
+            register,
+            roster,
+            keys,
+            maps,
+            accounts,
+            cells,
+            steering,
+            provisioner,
+            membership,
+            maintenance,
+        })
+    }
+
+    /// What the services do by themselves, for as long as this engine has them.
+    fn work_in_background(self: &Rc<Self>) {
+        let scheduler = self.service.env.scheduler();
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "evict unused handles", async move {
+            let _ = race(system.service.over(), system.service.evict_unused_handles()).await;
+        });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "watch credits", async move {
+            let _ = race(system.service.over(), system.service.watch_credits()).await;
+        });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "scheduled snapshots", async move {
+            let _ = race(system.service.over(), system.service.take_scheduled_snapshots()).await;
+        });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "destroy containers", async move {
+            let _ = race(system.service.over(), system.service.finish_destroying()).await;
+        });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "watch clocks", async move {
+            let _ = race(system.service.over(), system.clocks.watch()).await;
+        });
+        if self.service.session.is_some() {
+            let system = self.clone();
+            scheduler.spawn(Class::Service, "keep floors", async move {
+                let _ = race(system.service.over(), system.steering.keep_floors()).await;
+            });
+        }
+    }
+
+    /// Answers what the targets of a lone engine ask, too.
+    async fn advise(&self, rank: u32, question: Question) -> Result<Advice, Refusal> {
+        let Question::Notice { kind, text } = question else { return self.service.advise(question).await };
+        self.roster.notify(rank, &kind, &text);
+        self.service.leads_still().await.map(|()| Advice::Granted)
+    }
+
+    /// Answers a target of an engine that is in.
+    pub async fn advise_engine(&self, asked: Asked) -> Result<Advice, Refusal> {
+        let is_in = |member: &Member| member.is_in && member.join.life == asked.life;
+        match self.roster.engines.borrow().get(&asked.rank).is_some_and(is_in) {
+            true => {}
+            false => return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined")),
+        }
+        let advice = match asked.question {
+            Question::Report(report) => self.steering.hear_primary(report).map(|()| Advice::Granted),
+            Question::Map { vpool, version } => {
+                self.steering.send_map(vpool, version).await.map(|()| Advice::Granted)
+            }
+            Question::Stop => self.steering.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted),
+            question => self.advise(asked.rank, question).await,
+        };
+        match advice {
+            Err(refusal) => Err(self.service.confirmed(refusal).await),
+            advice => advice,
+        }
+    }
+}

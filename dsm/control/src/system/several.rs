@@ -1,0 +1,628 @@
+//! A system of several engines.
+//!
+//! Every engine tells the leader again and again that it is there. The leader opens its pools, and then it is in.
+//!
+//! # Invariants
+//!
+//! * The services run where the leading replica of the metadata is, and end with its session. Until then nobody else has them.
+//! * A target does nothing that an older leader says, once a newer one has said something. A leader tells every target something
+//!   before it counts on it. So the orders of two leaders never mix.
+//! * An engine serves only while it has a lease, which the leader renews. The leader goes on without an engine whose lease has surely
+//!   ended. When that one is back it begins a new life: it asks again for all that it knew of handles.
+//! * An engine serves nobody before it has the time of the leader, and has finished what it had decided before it stopped.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    convert::Infallible,
+    pin::pin,
+    rc::Rc,
+    time::Duration,
+};
+
+use daos_dsm::{
+    access::Revocations,
+    client::new_uuid,
+    rpc::{
+        control::{decode, encode},
+        engine::{
+            Asked, Grant, Join, Joined, LEASE, LEASE_WAITED, Present, REVOCATIONS_AT_ONCE, TimeTold, Told,
+            procedure,
+        },
+        long, module,
+        target::{Advice, Margin, Order, Question},
+    },
+};
+use daos_types::Epoch;
+use daos_xstream::{
+    Address, Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, Time, race,
+    rpc::{Endpoint, Request, Responder, Service, Status},
+    sync::Notify,
+    timeout,
+};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::{
+    System,
+    alone::describe,
+    desk::Desk,
+    features::MISFIT,
+    register::Register,
+    seats::Keeper,
+    stopping,
+    time_keeping::{ROUND_TRIP_MAX, Reading, TimeKeeper},
+};
+use crate::{
+    engines::Engines,
+    pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, opening::CLOCK_ERROR, state::PoolState},
+    rdb::group::{self, Group, Session, canaries::ANY_SYSTEM},
+    refusal::Refusal,
+    target::{Ask, Host, ahead_for},
+    timeout_canaries::{FAR_MEMBER, FIXED_HASTE, NO_MARGIN, SLOW_LEADER, UNASKED_CLOCKS},
+};
+
+/// How often an engine says that it is there.
+pub const JOIN_INTERVAL: Duration = Duration::from_millis(250);
+/// How soon it tries again if nobody has heard it.
+const JOIN_AGAIN: Duration = Duration::from_millis(20);
+/// An engine leaves if so many grants in a row come too late to set its clock by.
+const LATE_GRANTS_MAX: u32 = 30;
+/// How soon the services are started again if the metadata could not be loaded, and how often what is left of pools is looked for.
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an engine that is not taken in says why.
+const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The ways of one xstream to the other engines, and theirs to it.
+pub struct Links<E: Env> {
+    env: E,
+    endpoint: Endpoint<E>,
+    engines: Rc<Engines<E>>,
+    rank: u32,
+    revocations: Revocations,
+    /// The engine is stopping: it does not join any more.
+    pub is_leaving: Cell<bool>,
+    /// It was elected, and has found that its release does not fit the system.
+    misfit: RefCell<Option<Refusal>>,
+    /// Where the engines are that have asked this one for a lease while it had no services, by rank.
+    seeking: RefCell<BTreeMap<u32, Vec<Address>>>,
+}
+
+impl<E: Env> Links<E> {
+    /// Opens them.
+    pub fn open(endpoint: &Endpoint<E>, config: &ServiceConfig, system: &SystemConfig) -> Rc<Self> {
+        let env = endpoint.env().clone();
+        let engines =
+            Engines::of(endpoint, system.directory(), (env.core() == CoreId(0)).then_some(config.rank));
+        let is_leaving = Cell::new(false);
+        let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
+        let rank = config.rank;
+        let (misfit, seeking) = Default::default();
+        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving, misfit, seeking });
+        links.env.locals().insert(links.clone());
+        links.endpoint.register(Rc::new(Incoming(links.clone())));
+        links
+    }
+
+    /// The way to the other engines.
+    pub fn engines(&self) -> Rc<Engines<E>> {
+        self.engines.clone()
+    }
+
+    /// How the target of this xstream asks the services.
+    pub fn to_leader(self: &Rc<Self>) -> Ask {
+        let links = self.clone();
+        Rc::new(move |question: Question| {
+            let links = links.clone();
+            Box::pin(async move { links.ask(question).await })
+        })
+    }
+
+    pub(super) async fn ask(&self, question: Question) -> Result<Advice, Refusal> {
+        let host = Host::of(&self.env).await;
+        let life = host.life();
+        let asked = Asked { rank: self.rank, life, question };
+        let advice = match self.system() {
+            Some(system) => system.advise_engine(asked).await,
+            // Calls of clients wait for these, and they are asked again anyway.
+            None if matches!(asked.question, Question::Map { .. } | Question::Report(_)) => {
+                self.engines.ask_leader_hastily(procedure::QUESTION, &asked).await
+            }
+            None => match race(self.engines.ask_leader(procedure::QUESTION, &asked), self.await_lead()).await
+            {
+                Either::First(advice) => advice,
+                // The first xstream does not call itself: it would ask the others until its time is over.
+                Either::Second(system) => system.advise_engine(asked).await,
+            },
+        };
+        match host.life() == life {
+            true => advice,
+            // What it says may have changed while this engine was not there.
+            false => Err(Refusal::new(Status::TRY_AGAIN, "the engine was cut off from its system")),
+        }
+    }
+
+    /// The world of this xstream.
+    pub fn env(&self) -> &E {
+        &self.env
+    }
+
+    /// The services, if they are on this xstream.
+    pub fn system(&self) -> Option<Rc<System<E>>> {
+        self.env.locals().get::<Desk<E>>()?.system()
+    }
+
+    /// The services, as soon as they are on this xstream.
+    async fn await_lead(&self) -> Rc<System<E>> {
+        match self.env.locals().get::<Desk<E>>() {
+            Some(desk) => desk.await_system().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Takes part in the system: with a replica of the metadata if this engine shall have one. On the first xstream returns once the
+    /// engine is in.
+    pub async fn start(self: &Rc<Self>, config: ServiceConfig) -> Result<(), Refusal> {
+        if self.env.core() != CoreId(0) {
+            return Ok(());
+        }
+        // Before anything takes time: whoever asks meanwhile must not hear that there is no such service.
+        let desk = Desk::open(&self.endpoint, Some(self.engines()));
+        let join = Join { life: new_uuid(&self.env), ..describe(&self.env, &config).await? };
+        Reach::new(&self.env, self.rank, None).own().tell(Order::Live { life: join.life }).await?;
+        let keeper = Keeper::start(self, &self.endpoint, config, desk, &join).await?;
+        let (decided, outcome) = (Rc::new(Notify::new()), Rc::new(RefCell::new(Ok(()))));
+        let (links, told, result) = (self.clone(), decided.clone(), outcome.clone());
+        self.env.scheduler().spawn(Class::Service, "join", async move {
+            let Err(refusal) = links.stay(join, &told, &keeper).await;
+            *result.borrow_mut() = Err(refusal);
+            told.notify_one();
+        });
+        decided.notified().await;
+        outcome.replace(Ok(()))
+    }
+
+    /// Has the services whenever the replica of this engine leads.
+    pub(super) async fn lead(&self, group: &Rc<Group<E>>, config: &ServiceConfig, desk: &Desk<E>) {
+        loop {
+            let Some(session) = group.session() else {
+                group.changed().await;
+                continue;
+            };
+            self.engines.lead(session.term());
+            match System::load(&self.env, config, &self.engines, &session).await {
+                Ok(system) => {
+                    desk.set(Some(system.clone()));
+                    system.work_in_background();
+                    system.steering.steer_soon();
+                    system.roster.keep_seats();
+                    let watching = system.clone();
+                    self.env.scheduler().spawn(Class::Service, "watch engines", async move {
+                        let _ = race(watching.service.over(), watching.membership.watch_engines()).await;
+                    });
+                    let _ = race(system.service.over(), system.provisioner.remove_what_is_left()).await;
+                    desk.set(None);
+                    system.service.pools.borrow().values().for_each(|pool| pool.committed.notify_all());
+                }
+                Err(refusal) if refusal.status == MISFIT => return drop(self.misfit.replace(Some(refusal))),
+                Err(_) if session.is_over() => {}
+                Err(refusal) => {
+                    tracing::error!(error = refusal.message, "the services cannot start; they try again");
+                    self.env.clock().sleep_until(self.env.clock().now() + RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Serves nobody any more, and says so: the others need not wait until they miss this engine.
+    pub async fn leave(&self) {
+        let host = Host::of(&self.env).await;
+        self.is_leaving.set(true);
+        host.end_lease();
+        if self.env.core() != CoreId(0) || host.life().is_nil() {
+            return;
+        }
+        let own = Reach::new(&self.env, self.rank, None).own();
+        let told = own.tell(Order::Clock { ahead: 0, until: 0, margin: Margin::default() }).await;
+        // Who leads himself is missed by the next leader.
+        if told.is_ok() && self.system().is_none() {
+            let left = self.engines.ask_leader::<_, ()>(procedure::LEAVE, &(self.rank, host.life())).await;
+            if let Err(refusal) = left {
+                tracing::info!(
+                    error = refusal.message,
+                    "the system will notice that this engine has stopped"
+                );
+            }
+        }
+    }
+
+    /// Says for ever that this engine is there. Ends if it is not the one that it takes itself for.
+    async fn stay(
+        &self,
+        mut join: Join,
+        is_in: &Notify,
+        keeper: &Rc<Keeper<E>>,
+    ) -> Result<Infallible, Refusal> {
+        let (own, clock) = (Reach::new(&self.env, self.rank, None).own(), self.env.clock());
+        let host = Host::of(&self.env).await;
+        let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
+        // Until when this engine may serve.
+        let mut lease: Option<Time> = None;
+        let mut length = LEASE;
+        let mut held_data = None;
+        let (mut time, mut late_grants) = (TimeKeeper::default(), 0);
+        loop {
+            keeper.follow_seats();
+            if held_data.is_none() {
+                held_data = group::holds_data(&self.env).await.ok();
+            }
+            let faults = join.drive_faults;
+            if !self.env.planted(Bug::UnreportedDrive) {
+                join = join.with_capacity(self.env.media().capacity());
+            }
+            if join.drive_faults != faults {
+                // Each replica here is resumed or resynced then, an idle one too. That finds those on the drive.
+                tracing::warn!("this engine has lost a drive, and joins its system again");
+                join.life = new_uuid(&self.env);
+                own.tell(Order::Live { life: join.life }).await?;
+                lease = None;
+            }
+            let mut asked = clock.now();
+            let joined = match own.unreached().await {
+                Ok(unreached) => {
+                    asked = clock.now();
+                    let (epoch_us, revoked_us) = (host.time_us(), self.revocations.newest_us());
+                    let may_hold_data = held_data != Some(false) || serves;
+                    let present =
+                        Present { join: join.clone(), epoch_us, revoked_us, unreached, may_hold_data };
+                    self.renew(&present, length).await
+                }
+                // It says nothing, and is missed.
+                Err(refusal) => Err(refusal),
+            };
+            let now = clock.now();
+            if self.is_leaving.get() {
+                return std::future::pending().await;
+            }
+            let is_replaced = joined.as_ref().is_err_and(|refusal| refusal.status == Status::STALE_HANDLE);
+            if (is_replaced || lease.is_some_and(|end| now >= end)) && !self.env.planted(Bug::ForgottenLease)
+            {
+                // The others have gone on without it. An answer does not change that: it may be an old one.
+                tracing::warn!("this engine was cut off from its system, and joins it again");
+                join.life = new_uuid(&self.env);
+                own.tell(Order::Live { life: join.life }).await?;
+                lease = None;
+                continue;
+            }
+            let pause = match joined {
+                Ok(Grant {
+                    joined: Joined { epoch_us, held_us, revocations, has_to_stop },
+                    lease_seconds,
+                }) => {
+                    length = lease_seconds.map_or(LEASE, Duration::from_secs);
+                    if has_to_stop {
+                        stopping::take_order(&self.env);
+                    }
+                    // Before it has a lease, or has it for longer.
+                    self.revocations.learn(&revocations);
+                    if revocations.len() == REVOCATIONS_AT_ONCE {
+                        continue;
+                    }
+                    let round_trip = now.since(asked).saturating_sub(Duration::from_micros(held_us));
+                    let until = asked + length;
+                    if now < until && (round_trip <= ROUND_TRIP_MAX || serves) {
+                        let (ahead, margin) =
+                            time.take(Reading { epoch_us, round_trip, arrived: now }, host.ahead());
+                        let margin = if self.env.has_defect(NO_MARGIN) { Margin::default() } else { margin };
+                        own.tell(Order::Clock { ahead, until: until.0, margin }).await?;
+                        late_grants = 0;
+                        lease = Some(until);
+                        if !serves {
+                            serves = self.serve().await;
+                            if serves {
+                                is_in.notify_one();
+                            }
+                        }
+                    } else if serves || late_grants < LATE_GRANTS_MAX || self.env.has_defect(FAR_MEMBER) {
+                        late_grants += 1;
+                    } else {
+                        self.stay_out_while_far(round_trip, keeper).await;
+                        join.life = new_uuid(&self.env);
+                        own.tell(Order::Live { life: join.life }).await?;
+                        (lease, late_grants) = (None, 0);
+                    }
+                    // It had to open pools, for instance, or somebody was slow.
+                    if lease.is_some() { JOIN_INTERVAL } else { Duration::ZERO }
+                }
+                Err(refusal) if matches!(refusal.status, Status::EXISTS | MISFIT) => {
+                    tracing::error!(error = refusal.message, "the system does not take this engine");
+                    return Err(refusal);
+                }
+                Err(refusal) => {
+                    let is_unwanted = matches!(refusal.status, Status::NOT_PERMITTED | Status::MEDIA_FAILED);
+                    if now >= next_complaint {
+                        let error = refusal.message;
+                        tracing::warn!(error, "this engine cannot join its system; it tries again");
+                        next_complaint = now + COMPLAINT_INTERVAL;
+                    }
+                    if is_unwanted { JOIN_INTERVAL } else { JOIN_AGAIN }
+                }
+            };
+            clock.sleep_until(clock.now() + pause).await;
+        }
+    }
+
+    /// Lets the leader miss this engine, so that its copies serve. Returns when the leader is near enough to set the clock by.
+    async fn stay_out_while_far(&self, round_trip: Duration, keeper: &Rc<Keeper<E>>) {
+        let text = format!(
+            "engine {} stays out until a round trip to the leader takes at most {ROUND_TRIP_MAX:?}, and not {round_trip:.0?}; \
+             relieve the network and both machines",
+            self.rank
+        );
+        tracing::warn!("{text}");
+        // If this is lost, the log has it.
+        let _ = self.ask(Question::Notice { kind: "TooFar".to_owned(), text }).await;
+        let clock = self.env.clock();
+        while self.system().is_none() {
+            clock.sleep_until(clock.now() + JOIN_INTERVAL).await;
+            keeper.follow_seats();
+            let asked = clock.now();
+            // Only the leader answers this, and at once. Release 0.2.0 does not know the question.
+            let answer =
+                self.engines.ask_leader_hastily::<_, Option<Vec<Uuid>>>(procedure::PAUSED_POOLS, &()).await;
+            let is_answered = answer.err().is_none_or(|refusal| refusal.status == Status::NO_SUCH_PROCEDURE);
+            if is_answered && clock.now().since(asked) <= ROUND_TRIP_MAX {
+                return;
+            }
+        }
+    }
+
+    /// Asks for a lease. Half of what the last one had beyond the default may go into waiting for a slow leader.
+    async fn renew(&self, present: &Present, length: Duration) -> Result<Grant, Refusal> {
+        let (hasty, clock) = (self.join(present).await, self.env.clock());
+        let is_slow = hasty.as_ref().is_err_and(|refusal| refusal.status == Status::TIMED_OUT);
+        if !is_slow || length <= LEASE || self.env.has_defect(FIXED_HASTE) {
+            return hasty;
+        }
+        let patient = race(self.await_lead(), self.engines.ask_leader_patiently(procedure::JOIN, present));
+        match timeout(clock, clock.now() + (length - LEASE) / 2, patient).await {
+            Ok(Either::Second(answer)) => answer,
+            _ => hasty,
+        }
+    }
+
+    /// Tells the leader that this engine is there.
+    async fn join(&self, present: &Present) -> Result<Grant, Refusal> {
+        self.misfit.borrow().clone().map_or(Ok(()), Err)?;
+        match self.system() {
+            Some(system) => system.membership.join(present).await,
+            None => self.engines.ask_leader(procedure::JOIN, present).await.map_err(|refusal| {
+                let text = "other engines run release 0.1.0; stop and upgrade all of them";
+                match refusal.status {
+                    Status::NO_SUCH_PROCEDURE => Refusal::new(Status::NOT_PERMITTED, text),
+                    _ => refusal,
+                }
+            }),
+        }
+    }
+
+    /// Finishes what this engine had decided before it stopped, then serves.
+    async fn serve(&self) -> bool {
+        let own = Reach::new(&self.env, self.rank, None).own();
+        for pool in Host::of(&self.env).await.target().pools() {
+            if let Err(refusal) = own.tell(Order::Recover { pool }).await {
+                tracing::error!(%pool, error = refusal.message, "a transaction cannot be finished yet; nobody is served");
+                return false;
+            }
+        }
+        own.tell(Order::Serve).await.is_ok()
+    }
+}
+
+impl<E: Env> System<E> {
+    /// Loads what was agreed on. No engine is in yet.
+    async fn load(
+        env: &E,
+        config: &ServiceConfig,
+        engines: &Rc<Engines<E>>,
+        session: &Session<E>,
+    ) -> Result<Rc<Self>, Refusal> {
+        let reach = Reach::new(env, config.rank, Some(engines.clone()));
+        let register = Register::Records(session.clone(), RefCell::default());
+        let system =
+            Self::new(PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())), register);
+        system.roster.begin_features()?;
+        system.roster.load_seats().await?;
+        system.roster.load_chronicle()?;
+        system.keys.load_revocations()?;
+        reach.engine_count.set(system.register.engines()?.len());
+        system.clocks.begin(system.time_of_the_last_leader(engines, session).await?, Epoch::ZERO).await?;
+        if !env.has_defect(SLOW_LEADER) {
+            // This engine's clock may be slow, and the others still serve by that of the last leader.
+            system.membership.follow(Host::of(env).await.latest_time_us())?;
+        }
+        let now = env.clock().now();
+        for uuid in system.register.pools().await?.0 {
+            let rdb = system.register.open(uuid).await?;
+            let pool = PoolState::load(uuid, rdb, reach.clone(), now).await?;
+            system.service.add_pool(pool);
+        }
+        system.provisioner.upgrade_pools()?;
+        Ok(system)
+    }
+
+    /// How far ahead of this engine's clock epochs are. The time of the last leader goes on: engines may serve by it still.
+    /// `None`: no engine has it.
+    async fn time_of_the_last_leader(
+        &self,
+        engines: &Engines<E>,
+        session: &Session<E>,
+    ) -> Result<Option<u64>, Refusal> {
+        let (clock, host) = (self.service.env.clock(), Host::of(&self.service.env).await);
+        let begun = clock.now();
+        if self.service.env.planted(Bug::ForgottenTime) {
+            return Ok(Some(ahead_for(begun, clock.wall().0 / 1_000_000, Epoch::ZERO)));
+        }
+        let mut told = BTreeMap::new();
+        while host.ahead() == 0 {
+            let is_long = clock.now().since(begun) > LEASE_WAITED
+                && self.roster.timeout.bound() > LEASE
+                && !self.service.env.has_defect(UNASKED_CLOCKS);
+            match self.service.env.locals().get::<Links<E>>().filter(|_| is_long) {
+                // Rather than wait for the end of long leases, it asks the engines without a replica, too.
+                Some(links) => {
+                    let unheard =
+                        links.seeking.take().into_iter().filter(|(rank, _)| !told.contains_key(rank));
+                    let unheard = Vec::from_iter(unheard.map(|(_, addresses)| addresses));
+                    told.extend(engines.times_of(&unheard, CLOCK_ERROR).await);
+                }
+                None => told = engines.times(CLOCK_ERROR).await,
+            }
+            if let Some(ahead) = told.values().copied().max().filter(|ahead| *ahead > 0) {
+                return Ok(Some(ahead));
+            }
+            let (all, now) = (self.register.engines()?, clock.now());
+            // Then nobody serves: all have started since.
+            let is_forgotten =
+                all.keys().all(|rank| *rank == self.service.config.rank || told.contains_key(rank));
+            if is_forgotten || now.since(begun) > self.roster.timeout.waited() {
+                return Ok(None);
+            }
+            let _ = race(session.over(), clock.sleep_until(now + JOIN_AGAIN)).await;
+            session.settled().await?;
+        }
+        Ok(Some(host.ahead()))
+    }
+}
+
+/// What other engines ask of this xstream.
+struct Incoming<E: Env>(Rc<Links<E>>);
+
+impl<E: Env> Service<E> for Incoming<E> {
+    fn module(&self) -> u8 {
+        module::ENGINE
+    }
+
+    fn name(&self) -> &'static str {
+        "engine"
+    }
+
+    fn procedures(&self) -> &'static [(u8, &'static str)] {
+        &[
+            (procedure::ORDER, "order"),
+            (procedure::QUESTION, "question"),
+            (procedure::JOIN, "join"),
+            (procedure::OLD_JOIN, "old_join"),
+            (procedure::PEER, "peer"),
+            (procedure::ENROL, "enrol"),
+            (procedure::LEAVE, "leave"),
+            (procedure::TIME, "time"),
+            (procedure::WALL_CLOCK, "wall_clock"),
+            (procedure::SUCCEED, "succeed"),
+            (procedure::SEAT, "seat"),
+            (procedure::ENROL_AT, "enrol_at"),
+            (procedure::HOLDERS, "holders"),
+            (procedure::PAUSED_POOLS, "paused_pools"),
+            (procedure::WEAKNESSES, "weaknesses"),
+            (procedure::HOSTED_PEER, "hosted_peer"),
+            (procedure::RELAY, "relay"),
+        ]
+    }
+
+    fn call(&self, request: Request<'_>, responder: Responder<E>) {
+        if !responder.credentials().is_some_and(|who| who.is_engine) {
+            return responder.fail(Status::ACCESS_DENIED, "only engines of this system may ask this");
+        }
+        if !request.handle().is_nil() {
+            let book = self.0.engines.book();
+            responder.set_map_version(book.stamp());
+            if !book.is_of(request.handle()) && !self.0.env.has_defect(ANY_SYSTEM) {
+                return responder.fail(Status::NOT_LEADER, "this engine belongs to another system");
+            }
+        }
+        let is_for_target = matches!(request.procedure(), procedure::ORDER | procedure::PEER);
+        if is_for_target && request.target() != self.0.env.core().0 {
+            return responder.fail(Status::BAD_TARGET, "this xstream serves another target");
+        }
+        let (links, procedure) = (self.0.clone(), request.procedure());
+        let (flags, body) = (request.flags(), request.body.to_vec());
+        self.0.env.scheduler().spawn(Class::Service, "engine", async move {
+            let body = match long::body(&links.env, flags, body, &responder).await {
+                Ok(body) => body,
+                Err(status) => return responder.fail(status, ""),
+            };
+            let may_wait = matches!(procedure, procedure::ORDER | procedure::QUESTION);
+            let end = if may_wait { responder.deadline() } else { Time::NEVER };
+            let mut answer = pin!(links.answer(procedure, &body));
+            match timeout(links.env.clock(), end, answer.as_mut()).await {
+                Ok(Ok(body)) => responder.reply(&[&body]),
+                Ok(Err(refusal)) => responder.fail(refusal.status, &refusal.message),
+                // The place is free once the caller has given up. Work that has begun is finished.
+                Err(_) => {
+                    responder.fail(Status::TIMED_OUT, "");
+                    drop(answer.await);
+                }
+            }
+        });
+    }
+}
+
+impl<E: Env> Links<E> {
+    async fn answer(&self, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refusal> {
+        fn bytes<T: Serialize>(answer: T) -> Vec<u8> {
+            encode(&answer)
+        }
+        let leader = || {
+            let not_here = || Refusal::new(Status::NOT_LEADER, "another engine leads the services");
+            self.system().ok_or_else(not_here)
+        };
+        match procedure {
+            procedure::ORDER => {
+                let Told { number, life, order } = decode(body)?;
+                let host = Host::of(&self.env).await;
+                if life != host.life() {
+                    return Err(Refusal::new(Status::TRY_AGAIN, "the engine has started again since"));
+                }
+                Ok(bytes(host.orders().leader_order(number, order).await?))
+            }
+            procedure::QUESTION => Ok(bytes(leader()?.advise_engine(decode(body)?).await?)),
+            procedure::JOIN => {
+                let present: Present = decode(body)?;
+                if let (None, Some(first)) = (self.system(), present.join.targets.first()) {
+                    self.seeking.borrow_mut().insert(present.join.rank, first.clone());
+                }
+                Ok(bytes(leader()?.membership.join(&present).await?))
+            }
+            procedure::OLD_JOIN => Err(Refusal::new(
+                Status::NOT_PERMITTED,
+                "the system runs a newer release than this engine; upgrade this one, too",
+            )),
+            procedure::LEAVE => {
+                let (rank, life) = decode(body)?;
+                leader()?.membership.engine_left(rank, life);
+                Ok(bytes(()))
+            }
+            procedure::ENROL => Ok(bytes(leader()?.roster.enrol((decode(body)?, Vec::new())).await?)),
+            procedure::ENROL_AT => Ok(bytes(leader()?.roster.enrol(decode(body)?).await?)),
+            procedure::SEAT => Ok(bytes(leader()?.roster.answer_seat(decode(body)?).await?)),
+            procedure::WEAKNESSES => leader()?.weak_data.note(decode(body)?).map(bytes),
+            procedure::PAUSED_POOLS => leader()?.roster.paused_pools().map(bytes),
+            procedure::HOLDERS => Ok(bytes(leader()?.cells.cell_holders(&decode(body)?).await?)),
+            procedure::SUCCEED => Ok(bytes(leader()?.roster.succeed(&decode(body)?).await?)),
+            procedure::TIME => {
+                let epoch_us = Host::of(&self.env).await.time_us();
+                Ok(bytes(TimeTold { rank: self.rank, epoch_us }))
+            }
+            procedure::WALL_CLOCK => Ok(bytes((self.rank, self.env.clock().wall().0 / 1_000_000))),
+            procedure::PEER => {
+                Ok(bytes(Host::of(&self.env).await.orders().peer_order(None, decode(body)?).await?))
+            }
+            procedure::RELAY => Ok(bytes(self.engines.relay(&decode::<Vec<_>>(body)?).await)),
+            procedure::HOSTED_PEER => {
+                let (vpool, order) = decode(body)?;
+                Ok(bytes(Host::of(&self.env).await.orders().peer_order(Some(vpool), order).await?))
+            }
+            _ => Err(Status::NO_SUCH_PROCEDURE.into()),
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The handles that a target knows: installing, revoking and forgetting them.
+
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+
+use daos_dsm::rpc::{allowances::QuotaKind, target::HandleInfo};
+use daos_dsm_base::{
+    refusal::{Refusal, reserved},
+    reserved::is_reserved,
+};
+use daos_types::{Cookie, EpochRange};
+use daos_vos::Error;
+use daos_xstream::{Bug, Clock, Env, PeerId, rpc::Status};
+use uuid::Uuid;
+
+use super::{Handle, LOST, STOPPING, Target, recent::Recent, vpool_table::VpoolTable};
+
+/// The handles of one target.
+pub(super) struct HandleTable<E: Env> {
+    env: E,
+    pools: Rc<VpoolTable<E>>,
+    known: RefCell<BTreeMap<Uuid, Rc<Handle<E>>>>,
+    /// Handles that were closed.
+    revoked: Recent,
+}
+
+impl<E: Env> HandleTable<E> {
+    pub fn new(env: &E, pools: &Rc<VpoolTable<E>>) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            pools: pools.clone(),
+            known: RefCell::default(),
+            revoked: Recent::default(),
+        })
+    }
+
+    /// Keeps a new handle.
+    fn insert(&self, handle: &Rc<Handle<E>>) {
+        assert!(!self.is_revoked(handle.uuid), "a revoked handle has come back");
+        let before = self.known.borrow_mut().insert(handle.uuid, handle.clone());
+        assert!(before.is_none(), "a handle was replaced, and can no longer be revoked");
+    }
+
+    /// Whether a handle was closed, as far as that is remembered.
+    pub fn is_revoked(&self, handle: Uuid) -> bool {
+        self.revoked.has(handle)
+    }
+
+    pub fn count(&self) -> usize {
+        self.known.borrow().len()
+    }
+
+    /// Notes that a connection has ended.
+    pub fn disconnect(&self, peer: PeerId) {
+        for handle in self.known.borrow().values() {
+            if handle.user.get() == Some(peer) {
+                handle.user.set(None);
+            }
+        }
+    }
+
+    /// For the end of a simulated process.
+    pub fn clear(&self) {
+        self.known.take();
+    }
+
+    /// The handle, if the target knows it.
+    pub fn get(&self, handle: Uuid) -> Option<Rc<Handle<E>>> {
+        self.known.borrow().get(&handle).cloned()
+    }
+
+    /// Refuses a handle from now on.
+    pub fn revoke(&self, handle: Uuid) {
+        if let Some(known) = self.known.borrow_mut().remove(&handle) {
+            let stopping = self.pools.stopping.get();
+            known.revoke(if stopping { Status::SHUTTING_DOWN } else { Status::BAD_HANDLE });
+        }
+        self.revoked.note(handle);
+    }
+
+    /// Forgets a handle. It is asked for again if somebody uses it.
+    pub fn set_aside(&self, handle: &Uuid) {
+        if let Some(known) = self.known.borrow_mut().remove(handle) {
+            known.revoke(Status::TRY_AGAIN);
+        }
+    }
+
+    pub fn matching(&self, wanted: impl Fn(&Handle<E>) -> bool) -> Vec<Uuid> {
+        let handles = self.known.borrow();
+        handles.iter().filter(|(_, handle)| wanted(handle)).map(|(uuid, _)| *uuid).collect()
+    }
+
+    /// What has arrived until now and waits is not written without being asked for again.
+    pub fn note_discarded(&self, container: (Uuid, Uuid), cookie: Cookie, range: EpochRange) {
+        let now = self.env.clock().now();
+        for handle in self.known.borrow().values() {
+            if (handle.pool, handle.container_uuid) == container && handle.cookie == cookie {
+                handle.note_discarded(now, range);
+            }
+        }
+    }
+
+    /// Frees the blocks of a pool's staged extents. Returns whether there were any.
+    pub fn drop_staged(&self, pool: Uuid) -> bool {
+        let handles = self.known.borrow();
+        handles.values().filter(|handle| handle.pool == pool && handle.staging.clear()).count() > 0
+    }
+}
+
+impl<E: Env> Target<E> {
+    /// Keeps a handle that the service tells of, or changes what is known of it. The container's store is made if this is
+    /// the first that the target hears of the container.
+    pub(super) fn install(&self, info: &HandleInfo) -> Result<Rc<Handle<E>>, Refusal> {
+        if self.pools.stopping.get() {
+            return Err(Refusal::new(Status::SHUTTING_DOWN, STOPPING));
+        }
+        self.lease.check_serves()?;
+        if self.handles.is_revoked(info.handle) {
+            return Err(Refusal::new(Status::BAD_HANDLE, "the handle was closed"));
+        }
+        if is_reserved(info.container) {
+            return Err(reserved());
+        }
+        if let Some(handle) = self.handles.get(info.handle) {
+            if (handle.pool, handle.container_uuid) != (info.pool, info.container) {
+                return Err(Refusal::new(Status::EXISTS, "the handle is open for another container"));
+            }
+            handle.learn(info);
+            return Ok(handle);
+        }
+        if self.pools.has_lost(info.pool) {
+            return Err(Refusal::new(Status::MEDIA_FAILED, LOST));
+        }
+        let (vpool, transactions) = (self.pools.vpool(info.pool)?, self.pools.transactions(info.pool)?);
+        transactions.check_serving()?;
+        // One of the same UUID may have been made since.
+        self.pools.destroyed.borrow_mut().remove(&(info.pool, info.container));
+        let container = match vpool.container_open(info.container) {
+            Err(Error::NotFound(_)) => {
+                let _ = vpool.container_create(info.container)?;
+                vpool.container_open(info.container)?
+            }
+            result => result?,
+        };
+        let shared = self
+            .pools
+            .open
+            .borrow()
+            .get(&info.pool)
+            .map(|pool| (pool.settling.clone(), pool.map_version.clone()));
+        let (settling, map_version) = shared.unwrap_or_default();
+        let quota = if self.env.planted(Bug::ForgottenLimit) { QuotaKind::None } else { info.quota };
+        let allowance = self.allowances.of((info.pool, info.container), quota);
+        let meter = self.shared.meters.of(info, self.env.clock().now());
+        let handle = Rc::new(Handle::new(
+            info,
+            container,
+            (self.shared.traffic.clone(), meter, self.shared.shares.tenant_of(info)),
+            (settling, transactions),
+            map_version,
+            (allowance, self.pools.margin(info.pool)?),
+        ));
+        self.handles.insert(&handle);
+        self.uses.handle_installed(&handle);
+        Ok(handle)
+    }
+}

@@ -1,0 +1,288 @@
+//! What one xstream keeps: a [`Host`], and its [`Target`]s with their vpools and the volatile copies of handles.
+//!
+//! # Invariants
+//!
+//! * The target knows no service. It does what [orders](daos_dsm::rpc::target::Order) say, and asks by [questions](daos_dsm::rpc::target::Question).
+//! * A handle is here only because the services told so: by an order when it was opened, or because this target asked
+//!   (after a restart). What a client says about a handle is never believed.
+//! * Once a handle is revoked nothing is written through it any more. Work that waited in between looks again
+//!   ([`Handle::check_open`]), and an answer of the service that was under way does not bring it back.
+
+#![forbid(unsafe_code)]
+
+use std::{
+    cell::Cell,
+    rc::{Rc, Weak},
+};
+
+use daos_dsm::{
+    pool_map::{PoolMap, TargetId},
+    rpc::target::Advice,
+};
+use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
+use daos_vos::{LogUsage, Pool};
+use daos_xstream::{Address, Class, Env, Spawn, Time, race, rpc::Status, sync::Semaphore};
+use uuid::Uuid;
+
+use self::{
+    accounts::Counting,
+    aging::Aging,
+    allowance::Allowances,
+    handle_table::HandleTable,
+    hosting::Guest,
+    lease::Lease,
+    retries::Retries,
+    scrub::Scrubber,
+    shared::Shared,
+    siblings::Siblings,
+    transaction::{
+        coordinator::Coordinator, decisions::Decisions, executor::Executor, participant::Participant,
+    },
+    vpool_table::VpoolTable,
+};
+
+mod accounts;
+mod admission;
+mod aging;
+mod allowance;
+mod cost;
+mod disk_health;
+mod disk_watch;
+mod epoch_clock;
+mod fair;
+mod gate;
+mod handle;
+mod handle_table;
+mod hardware;
+mod hosting;
+mod identity;
+mod lease;
+mod margin;
+mod marks;
+mod mending;
+mod obeyed;
+mod object;
+mod once;
+mod orders;
+mod peers;
+mod recent;
+mod retries;
+mod scrub;
+mod settling;
+mod shared;
+mod siblings;
+mod space;
+mod tending;
+mod transaction;
+mod under_way;
+mod usage;
+mod uses;
+mod visit;
+mod vpool_table;
+mod vpools;
+
+pub use aging::AgingUsage;
+pub use epoch_clock::{MARGIN_MS_MAX, SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
+pub use gate::{Access, Gate, GateHost, GateRecord, Gates};
+pub use handle::Handle;
+pub use hardware::{Hardware, offer_hardware};
+pub use hosting::{Host, HostSetup, Orders, StartHost, start};
+pub use marks::read_mark;
+pub use mending::{is_block_tier, is_heap, is_log};
+pub use object::{Failed, check_awaited};
+pub use once::{own_object, own_values, put_own};
+pub use peers::Peers;
+pub use scrub::{ScrubConfig, ScrubUsage};
+pub use shared::Ask;
+pub use tending::{Tender, Tending};
+pub use usage::TargetUsage;
+pub use uses::{Caps, Chore, OpenFileLimits, OpenVpool, Reservation, UseHost, UseModule, UseTable, Uses};
+
+/// What a client is told that wants something of a pool whose share was lost with an engine.
+const LOST: &str = "what this engine had of the pool is lost: its storage was replaced";
+/// What a client is told that comes too late.
+const STOPPING: &str = "the engine is stopping";
+
+/// Serves vpools: those that an xstream has of the pools without a table, or that of one primary. A [`Host`] has several.
+///
+/// It opens and closes them, and hands each order to one of its parts. Each part uses only those before it.
+pub struct Target<E: Env> {
+    this: Weak<Self>,
+    env: E,
+    id: TargetId,
+    /// `None` unless it is that of a primary.
+    guest: Option<Guest>,
+    shared: Rc<Shared<E>>,
+    lease: Rc<Lease<E>>,
+    pools: Rc<VpoolTable<E>>,
+    handles: Rc<HandleTable<E>>,
+    siblings: Rc<Siblings<E>>,
+    scrubber: Rc<Scrubber<E>>,
+    aging: Rc<Aging<E>>,
+    retries: Rc<Retries<E>>,
+    uses: Rc<dyn Uses<E>>,
+    counting: Rc<Counting<E>>,
+    executor: Rc<Executor<E>>,
+    participant: Rc<Participant<E>>,
+    decisions: Rc<Decisions<E>>,
+    coordinator: Rc<Coordinator<E>>,
+    allowances: Allowances,
+    /// Pools are closed one after the other: whoever asks for it twice returns when it is done.
+    closing: Rc<Semaphore>,
+    /// What the logs of pools that are gone had done.
+    past_logs: Cell<LogUsage>,
+}
+
+/// Folder of a pool's files.
+pub fn pool_directory(pool: Uuid) -> String {
+    format!("pools/{pool}")
+}
+
+impl<E: Env> Target<E> {
+    /// A target without vpools. That of a primary needs the addresses of its engine's `xstreams`.
+    fn new(
+        env: &E,
+        id: TargetId,
+        shared: &Rc<Shared<E>>,
+        guest: Option<Guest>,
+        xstreams: Vec<Vec<Address>>,
+    ) -> Rc<Self> {
+        Rc::new_cyclic(|this| {
+            let lease = Lease::new(env);
+            let pools = VpoolTable::new(env, shared);
+            let handles = HandleTable::new(env, &pools);
+            let hosted = guest.as_ref().map(|guest| guest.vpool);
+            let siblings = Siblings::new(env, shared, &pools, hosted, xstreams);
+            let scrubber = Scrubber::new(env, shared, &pools);
+            let aging = Aging::new(env, shared, &lease, &pools, &handles);
+            let retries = Retries::new(env, shared, &pools, &aging);
+            let uses = (shared.use_module.attach)(UseHost {
+                env: env.clone(),
+                shared: shared.clone(),
+                lease: lease.clone(),
+                pools: pools.clone(),
+                handles: handles.clone(),
+                retries: retries.clone(),
+                target: this.clone(),
+            });
+            let counting = Counting::new(env, shared, &pools, &uses);
+            let executor = Executor::new(env, shared, &pools, &siblings, &aging, &retries, &uses);
+            let participant = Participant::new(env, shared, &pools, &siblings, &retries, &executor);
+            let decisions = Decisions::new(env, shared, &pools, &siblings, &retries, &executor, &participant);
+            let coordinator = Coordinator::new(env, shared, &siblings, &executor, &decisions);
+            Self {
+                this: this.clone(),
+                env: env.clone(),
+                id,
+                guest,
+                shared: shared.clone(),
+                lease,
+                pools,
+                handles,
+                siblings,
+                scrubber,
+                aging,
+                retries,
+                uses,
+                counting,
+                executor,
+                participant,
+                decisions,
+                coordinator,
+                allowances: Allowances::default(),
+                closing: Semaphore::new(1),
+                past_logs: Cell::default(),
+            }
+        })
+    }
+
+    /// For the end of a simulated process.
+    fn clear(&self) {
+        self.pools.open.take();
+        self.handles.clear();
+    }
+
+    /// The pools that are open here.
+    pub fn pools(&self) -> Vec<Uuid> {
+        self.pools.uuids()
+    }
+
+    /// The vpool of a pool.
+    pub fn vpool(&self, pool: Uuid) -> Result<Pool<E>, Refusal> {
+        self.pools.vpool(pool)
+    }
+
+    /// The map of a pool, in a system of several engines, once the vpool is open and the services have sent it.
+    pub fn map(&self, pool: Uuid) -> Option<Rc<PoolMap>> {
+        self.pools.map(pool)
+    }
+
+    /// Notes the version of the pool map, and where this engine's targets are in it.
+    pub fn set_map_version(&self, pool: Uuid, version: u32, first: u32) {
+        self.pools.set_map_version(pool, version, first);
+    }
+
+    /// Whether it serves clients.
+    pub fn is_in_service(&self) -> bool {
+        self.lease.is_in_service()
+    }
+
+    /// Refuses while it does not know whether it still belongs to its system.
+    pub fn check_lease(&self) -> Result<(), Refusal> {
+        self.lease.check()
+    }
+
+    /// This target, for a task.
+    fn this(&self) -> Rc<Self> {
+        self.this.upgrade().expect("it is borrowed")
+    }
+
+    /// Serves until then. Who had no lease before begins anew, also if nothing else has told him so.
+    fn renew_lease(&self, until: Time) {
+        if self.lease.renew(until) {
+            self.forget_what_was_said();
+        }
+    }
+
+    /// Forgets handles, allowances, and which containers have no history that may go.
+    fn forget_what_was_said(&self) {
+        self.handles.matching(|_| true).iter().for_each(|handle| self.handles.set_aside(handle));
+        self.pools.open.borrow().values().for_each(|pool| pool.history.look_again_at_all());
+        self.allowances.forget(|_| true);
+    }
+
+    /// Its name in pool maps. That of a primary stays the same on every engine.
+    pub fn id(&self) -> TargetId {
+        self.id
+    }
+}
+
+/// Starts what a target does in the background. Each task ends with a future of `ended`.
+fn start_background<E: Env, F: Future<Output = ()> + 'static>(
+    env: &E,
+    target: &Rc<Target<E>>,
+    scrub: Option<ScrubConfig>,
+    ended: impl Fn() -> F,
+) {
+    let spawn = |class, name, work: Work<()>| {
+        let ended = ended();
+        env.scheduler().spawn(class, name, async move {
+            let _ = race(ended, work).await;
+        });
+    };
+    if let Some(scrub) = scrub {
+        spawn(Class::Background, "scrub", Box::pin(target.scrubber.clone().run(scrub)));
+    }
+    if target.shared.links.borrow().is_some() {
+        let doubting = target.participant.clone();
+        spawn(Class::Service, "doubt promises", Box::pin(async move { doubting.doubt_promises().await }));
+    }
+    spawn(Class::Background, "write uses", target.uses.clone().run());
+    spawn(Class::Background, "age history", Box::pin(target.aging.clone().run()));
+    spawn(Class::Background, "gather extents", Box::pin(target.aging.clone().gather()));
+    spawn(Class::Background, "count history", Box::pin(target.counting.clone().run()));
+}
+
+fn misunderstood(advice: &Advice) -> Refusal {
+    Refusal::new(Status::INTERNAL, format!("the service answered another question: {advice:?}"))
+}

@@ -1,0 +1,248 @@
+//! The hook for a service module of a layer above that knows which objects are in use, such as open files.
+//!
+//! DSM carries uses and notes in its requests. The module gives them their meaning, stores them, and limits them.
+//!
+//! # Invariants
+//!
+//! * A table belongs to one opening of one vpool. It is loaded before the vpool serves.
+//! * The module hears of a change in the step that makes it.
+
+use std::{
+    any::Any,
+    pin::Pin,
+    rc::{Rc, Weak},
+};
+
+use daos_dsm::rpc::{
+    object::{Note, ObjectRequest, TransactPart, UseOf},
+    target::{Advice, Question},
+};
+use daos_dsm_base::refusal::Refusal;
+use daos_types::{Epoch, ObjectId};
+use daos_vos::{Batch, Error, Pool};
+use daos_xstream::{Env, join_all};
+use uuid::Uuid;
+
+use super::{
+    Failed, Handle, Peers, Target,
+    handle_table::HandleTable,
+    lease::Lease,
+    misunderstood,
+    retries::Retries,
+    settling::Part,
+    shared::Shared,
+    transaction::{Transactions, holds::hold_key},
+    vpool_table::VpoolTable,
+};
+
+/// The most of one resource that may be held on one target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Caps {
+    /// By one container handle, which is one process or one mount.
+    pub client: u64,
+    /// By all handles of one user.
+    pub user: u64,
+    /// By everybody.
+    pub total: u64,
+}
+
+/// How much open files may make one target hold, over all its pools.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenFileLimits {
+    /// Open files. Each takes some hundred bytes.
+    pub files: Caps,
+    /// Bytes of notes about files that were removed or renamed while open.
+    pub note_bytes: Caps,
+}
+
+impl Default for OpenFileLimits {
+    fn default() -> Self {
+        Self {
+            files: Caps { client: 1 << 16, user: 1 << 20, total: 1 << 21 },
+            note_bytes: Caps { client: 64 << 20, user: 256 << 20, total: 1 << 30 },
+        }
+    }
+}
+
+/// What the module keeps in memory for one vpool.
+pub type UseTable = Rc<dyn Any>;
+/// Room for notes, until this is dropped.
+pub type Reservation = Box<dyn Any>;
+/// Work of the module that may wait.
+pub type Chore<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+/// Stores the note of an object within a transaction, or removes it. The epoch is the oldest that can be written.
+pub type PutNote = fn(&mut Batch<'_, '_, '_>, Epoch, ObjectId, Option<Note<'_>>) -> Result<(), Error>;
+type MakeUses<E> = Box<dyn Fn(UseHost<E>) -> Rc<dyn Uses<E>>>;
+
+/// The module, in the locals of an xstream. The services do not start without it.
+pub struct UseModule<E: Env> {
+    /// Makes its part of a new target.
+    pub attach: MakeUses<E>,
+    /// Writes its notes.
+    pub put_note: PutNote,
+}
+
+/// What the module does for one target. `at` is a pool and a container.
+pub trait Uses<E: Env> {
+    /// The table of a new vpool.
+    fn new_table(&self) -> UseTable;
+
+    /// The table of a vpool that is being opened.
+    fn load<'a>(&'a self, vpool: &'a Pool<E>) -> Chore<'a, Result<UseTable, Error>>;
+
+    /// Stores uses in the background, for ever.
+    fn run(self: Rc<Self>) -> Chore<'static, ()>;
+
+    /// Stores what is left of a vpool that is being closed.
+    fn close(&self, pool: Uuid) -> Chore<'_, ()>;
+
+    /// Finishes what a restart or a failure has left. Called every few seconds.
+    fn look_after(&self, pool: Uuid) -> Chore<'_, Result<(), Refusal>>;
+
+    /// Forgets the notes of a container, durably, for a rollback.
+    fn roll_back(&self, pool: Uuid, container: Uuid) -> Chore<'_, Result<(), Refusal>>;
+
+    /// A container is being destroyed.
+    fn container_destroyed(&self, pool: Uuid, container: Uuid);
+
+    /// What the stored uses of a container weigh in its store. Readers make them, so no quota counts them.
+    fn stored_bytes(&self, pool: Uuid, container: Uuid) -> u64;
+
+    /// The target has learnt of a handle.
+    fn handle_installed(&self, handle: &Handle<E>);
+
+    /// A handle was closed.
+    fn handle_revoked(&self, handle: Uuid);
+
+    /// Begins a use, or ends some. Returns what the user is to know.
+    fn change(&self, handle: &Handle<E>, procedure: u8, uses: &[UseOf]) -> Result<Vec<u8>, Failed>;
+
+    /// Refuses a change that the uses of its object forbid.
+    fn check(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>, leaves_note: bool) -> Result<(), Failed>;
+
+    /// Refuses a transaction within one vpool unless its notes have room and its uses can begin.
+    fn admit(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Refusal>;
+
+    /// Takes room for the notes of a transaction over several vpools, or refuses it. `None`: it has no notes.
+    fn reserve(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]) -> Result<Option<Reservation>, Refusal>;
+
+    /// These parts of a transaction were made, and their notes stored.
+    fn made(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]);
+
+    /// Begins the uses of a transaction that was made, now or before.
+    fn begin_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]);
+}
+
+/// One opening of a vpool.
+pub struct OpenVpool(Rc<Transactions>);
+
+impl OpenVpool {
+    /// Returns when no transaction holds any part of an object.
+    pub async fn until_unheld(&self, container: Uuid, object: ObjectId) {
+        self.0.holds.wait(&[hold_key(container, object, Part::Object)]).await;
+    }
+
+    /// Does `work`, but drops it when the vpool closes.
+    pub fn run<T>(
+        &self,
+        work: impl Future<Output = Result<T, Refusal>>,
+    ) -> impl Future<Output = Result<T, Refusal>> {
+        self.0.run(work)
+    }
+}
+
+/// What the module may ask of its target.
+pub struct UseHost<E: Env> {
+    pub(super) env: E,
+    pub(super) shared: Rc<Shared<E>>,
+    pub(super) lease: Rc<Lease<E>>,
+    pub(super) pools: Rc<VpoolTable<E>>,
+    pub(super) handles: Rc<HandleTable<E>>,
+    pub(super) retries: Rc<Retries<E>>,
+    /// For its transactions, which own the module.
+    pub(super) target: Weak<Target<E>>,
+}
+
+impl<E: Env> UseHost<E> {
+    /// The world of the xstream.
+    pub fn env(&self) -> &E {
+        &self.env
+    }
+
+    /// The limits for all targets of the xstream together.
+    pub fn limits(&self) -> OpenFileLimits {
+        self.shared.open_files
+    }
+
+    /// The pools that are open here.
+    pub fn pools(&self) -> Vec<Uuid> {
+        self.pools.uuids()
+    }
+
+    /// The table of a pool that is open here.
+    pub fn table(&self, pool: Uuid) -> Option<UseTable> {
+        self.pools.open.borrow().get(&pool).map(|pool| pool.users.clone())
+    }
+
+    /// The store of a pool.
+    pub fn vpool(&self, pool: Uuid) -> Result<Pool<E>, Refusal> {
+        self.pools.vpool(pool)
+    }
+
+    /// The present opening of a pool's vpool.
+    pub fn opening(&self, pool: Uuid) -> Result<OpenVpool, Refusal> {
+        self.pools.transactions(pool).map(OpenVpool)
+    }
+
+    /// Refuses while the target starts, or the vpool recovers or closes.
+    pub fn check_serving(&self, pool: Uuid) -> Result<(), Refusal> {
+        self.lease.check_serves()?;
+        self.pools.transactions(pool)?.check_serving()
+    }
+
+    /// Whether the target knows that a handle is open.
+    pub fn knows(&self, handle: Uuid) -> bool {
+        self.handles.get(handle).is_some()
+    }
+
+    /// Asks the services which of these handles are closed. `NOT_FOUND`: the container was destroyed.
+    pub async fn closed_among(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        handles: Vec<Uuid>,
+    ) -> Result<Vec<Uuid>, Refusal> {
+        match self.shared.ask(Question::Closed { pool, container, handles }).await? {
+            Advice::Closed(closed) => Ok(closed),
+            other => Err(misunderstood(&other)),
+        }
+    }
+
+    /// Makes a change that may lack room or pages, with as many attempts as it takes.
+    pub async fn with_room(
+        &self,
+        vpool: &Pool<E>,
+        pool: Uuid,
+        work: &dyn Fn() -> Result<(), Failed>,
+    ) -> Result<(), Refusal> {
+        self.retries.with_room(vpool, pool, work).await
+    }
+
+    /// Has each vpool make its parts, durably and without holding keys. With `holds_snapshots`, snapshots wait for all of them.
+    pub async fn carry(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        parts: &[TransactPart<'_>],
+        holds_snapshots: bool,
+    ) -> Result<(), Refusal> {
+        let target = self.target.upgrade().ok_or_else(|| self.pools.absence(pool))?;
+        let (epoch, own) = (target.shared.epoch_now()?, target.pools.transactions(pool)?);
+        let _turn = holds_snapshots.then(|| own.under_way.begin(epoch));
+        let is_there = |ordinal| target.siblings.has_target(pool, ordinal);
+        let shares = Peers::new(&target.env).shares_of(parts, Uuid::nil(), (pool, container), is_there)?;
+        let carry = |(ordinal, share)| target.decisions.carry_at(ordinal, share, epoch);
+        for outcome in join_all(shares.into_iter().map(carry)).await {
+            outcome?;
+        }
+        Ok(())
+    }
+}
