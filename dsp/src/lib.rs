@@ -19,75 +19,48 @@
 #![forbid(unsafe_code)]
 
 pub mod accounting;
-#[doc(hidden)]
-pub mod acl;
-mod attempts;
-mod changes;
-mod content_version;
-mod contents;
+mod attributes;
 mod directory;
-mod edits;
-mod entry;
 mod error;
-mod extra;
 mod file;
-mod file_bytes;
-mod file_locks;
-mod folder;
+mod format;
 mod fs;
-mod gaps;
 pub mod history;
-pub mod ids;
-mod in_use;
-mod inode;
-mod kind;
-pub mod layout;
 mod lease;
-mod links;
-mod locks;
 pub mod mount;
-mod moving;
-mod old_names;
-mod opened;
-mod parents;
-mod path;
-mod removal;
-mod rename;
-mod reserve;
 pub mod scan;
-mod shrinking;
-mod spread;
-mod stored;
-mod stored_bytes;
-mod superblock;
 mod timed;
-mod timed_file;
-mod transaction;
-mod uses;
-mod visited;
-mod weak_map;
-mod xattrs;
 
-pub use changes::{Changes, NewEntry};
-pub use directory::{Directory, Entry};
 #[doc(hidden)]
-pub use edits::BLIND_EDIT;
-pub use edits::{Edit, Seen};
+pub use attributes::acl;
+pub use attributes::{
+    changes::{Changes, NewEntry},
+    xattrs::{ExtendedAttributes, Presence},
+};
+#[doc(hidden)]
+pub use directory::visited::Visited;
+pub use directory::{
+    Directory, Entry,
+    opened::{FilePlace, Opened},
+    path::{NAME_BYTES_MAX, PATH_BYTES_MAX, SYMLINKS_MAX},
+};
 pub use error::{FsError, errno};
-pub use file::{APPEND_BYTES_MAX, File};
-pub use file_locks::{FileLock, LockKind};
+pub use file::{APPEND_BYTES_MAX, File, gaps::Seek};
+pub use format::{
+    ids,
+    inode::{Attributes, FileType, Inode, SetAttributes},
+    kind::{Kind, Timestamp},
+    layout::{self, FileOptions},
+    superblock::{FormatOptions, Superblock},
+};
 pub use fs::{Fs, Options, Store};
-pub use gaps::Seek;
-pub use inode::{Attributes, FileType, Inode, SetAttributes};
-pub use kind::{Kind, Timestamp};
-pub use layout::FileOptions;
 #[doc(hidden)]
 pub use lease::wire as lease_wire;
-pub use links::LINKS_MAX;
-pub use moving::RenameMode;
-pub use opened::{FilePlace, Opened};
-pub use path::{NAME_BYTES_MAX, PATH_BYTES_MAX, SYMLINKS_MAX};
-pub use superblock::{FormatOptions, Superblock};
 #[doc(hidden)]
-pub use visited::Visited;
-pub use xattrs::{ExtendedAttributes, Presence};
+pub use timed::edits::BLIND_EDIT;
+pub use timed::{
+    edits::{Edit, Seen},
+    file_locks::{FileLock, LockKind},
+    links::LINKS_MAX,
+    rename::RenameMode,
+};

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     fn id(number: u64) -> ObjectId {
-        crate::layout::directory_object(daos_dsr::class::S1, 1, number)
+        crate::format::layout::directory_object(daos_dsr::class::S1, 1, number)
     }
 
     /// Folder 2 lies in 1, and 1 in 0. They have 4, 2 and 1 bytes of their own.

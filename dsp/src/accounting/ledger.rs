@@ -17,7 +17,11 @@ use daos_xstream::Env;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::Usage;
-use crate::{FsError, layout, timed::is_outdated, transaction::Transaction};
+use crate::{
+    FsError,
+    format::layout,
+    timed::{is_outdated, transaction::Transaction},
+};
 
 /// dkeys.
 pub(super) const HEAD: &[u8] = b"head";

@@ -17,9 +17,11 @@ use super::{
 };
 use crate::{
     Fs, FsError,
-    folder::{ALIVE, OWN_DKEY},
+    format::{
+        folder::{ALIVE, OWN_DKEY},
+        layout,
+    },
     history::Hints,
-    layout,
 };
 
 /// The dkey of all limits.

@@ -38,7 +38,7 @@ pub use watch::{Exceeded, Resource, Watch};
 
 use crate::{
     Fs, FsError,
-    layout::{UNCOUNTED_BYTES, UNCOUNTED_FILE},
+    format::layout::{UNCOUNTED_BYTES, UNCOUNTED_FILE},
 };
 use ledger::Ledger;
 

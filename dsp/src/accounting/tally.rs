@@ -20,11 +20,13 @@ use super::{
 };
 use crate::{
     FileType, Fs, FsError, Inode,
-    entry::pointer_of,
-    folder::{OWN_DKEY, PARTS},
-    inode::akeys_without_data,
-    layout::{self, akey},
-    stored::{Form, Stored},
+    directory::entry::pointer_of,
+    format::{
+        folder::{OWN_DKEY, PARTS},
+        inode::akeys_without_data,
+        layout::{self, akey},
+        stored::{Form, Stored},
+    },
 };
 
 /// Holds the attributes of a file, and the parts of a folder.

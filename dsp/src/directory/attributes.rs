@@ -6,13 +6,14 @@ use daos_xstream::boxed;
 use super::{Directory, Place};
 use crate::{
     Changes, FsError, SetAttributes,
+    directory::path::check_name,
     error::shown,
-    fs::Store,
-    inode::{akeys_without_data, records_of},
-    layout::akey,
-    locks::Turn,
-    path::check_name,
-    shrinking::shrunk,
+    format::{
+        inode::{akeys_without_data, records_of},
+        layout::akey,
+        shrinking::shrunk,
+    },
+    fs::{Store, locks::Turn},
 };
 
 impl<T: Store> Directory<T> {

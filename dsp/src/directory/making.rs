@@ -7,14 +7,16 @@ use daos_xstream::boxed;
 use super::{Directory, Place};
 use crate::{
     Attributes, File, FsError, Inode, Kind, NewEntry,
+    attributes::xattrs,
+    directory::path::check_name,
     error::shown,
     file::FILE_BYTES_MAX,
-    folder::Touch,
+    format::{
+        folder::Touch,
+        layout::{FileOptions, akey},
+    },
     fs::Store,
-    layout::{FileOptions, akey},
-    path::check_name,
-    uses::InUse,
-    xattrs,
+    timed::uses::InUse,
 };
 
 impl<T: Store> Directory<T> {

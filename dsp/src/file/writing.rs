@@ -9,10 +9,11 @@ use crate::{
     Directory, FsError, Inode,
     directory::Place,
     error::shown,
-    fs::Store,
-    inode::{AKEYS, akeys_without_data},
-    layout::akey,
-    locks::Turn,
+    format::{
+        inode::{AKEYS, akeys_without_data},
+        layout::akey,
+    },
+    fs::{Store, locks::Turn},
     timed::flags_of,
 };
 

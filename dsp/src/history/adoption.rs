@@ -10,12 +10,13 @@ use daos_xstream::{Env, boxed, join_all};
 use super::Spot;
 use crate::{
     File, Fs, FsError,
-    folder::OWN_DKEY,
-    inode::{ALL, akeys_without_data},
-    layout::{self, WRITING},
-    stored::flags_in,
-    timed::is_outdated,
-    transaction::Transaction,
+    format::{
+        folder::OWN_DKEY,
+        inode::{ALL, akeys_without_data},
+        layout::{self, WRITING},
+        stored::flags_in,
+    },
+    timed::{is_outdated, transaction::Transaction},
 };
 
 /// Entries that are changed at once.

@@ -7,9 +7,11 @@ use daos_xstream::{Env, boxed};
 use super::is_entry;
 use crate::{
     Fs, FsError,
-    folder::{OWN_DKEY, PARTS},
-    layout::akey,
-    stored::object_in,
+    format::{
+        folder::{OWN_DKEY, PARTS},
+        layout::akey,
+        stored::object_in,
+    },
 };
 
 /// Values that a scan looks into. The parts of a folder are the longest.

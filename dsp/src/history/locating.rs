@@ -20,9 +20,11 @@ use daos_xstream::{Env, boxed, join_all};
 use super::{Named, Spot};
 use crate::{
     Fs, FsError, Inode,
-    folder::{OWN_DKEY, UP},
-    inode::akeys_without_data,
-    layout,
+    format::{
+        folder::{OWN_DKEY, UP},
+        inode::akeys_without_data,
+        layout,
+    },
 };
 
 /// Objects whose places, and folders whose paths, are remembered.

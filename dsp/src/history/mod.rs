@@ -16,7 +16,12 @@ pub use locating::Hints;
 pub use paths::{ChangeKind, PathChange, PathChanges};
 pub use versions::{FileVersion, is_gone};
 
-use crate::{Fs, FsError, Inode, Options, directory::Place, folder::OWN_DKEY, fs::Shared, layout};
+use crate::{
+    Fs, FsError, Inode, Options,
+    directory::Place,
+    format::{folder::OWN_DKEY, layout},
+    fs::Shared,
+};
 
 /// A document, and a dkey in it.
 type Spot = (ObjectId, Vec<u8>);

@@ -18,9 +18,11 @@ use daos_xstream::{Env, both, boxed, join_all};
 use super::{Hints, Spot, is_entry, locating::Locator};
 use crate::{
     FileType, Fs, FsError, Inode,
-    entry::Read,
-    inode::{ALL, akeys_without_data},
-    layout::{self, akey},
+    directory::entry::Read,
+    format::{
+        inode::{ALL, akeys_without_data},
+        layout::{self, akey},
+    },
 };
 
 const INODES_MAX: usize = 1 << 18;

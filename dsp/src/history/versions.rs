@@ -6,9 +6,8 @@ use daos_xstream::{Env, boxed, rpc::Status};
 
 use crate::{
     Directory, FileType, Fs, FsError, Inode,
-    inode::ALL,
-    layout::akey,
-    path::{check_name, check_path},
+    directory::path::{check_name, check_path},
+    format::{inode::ALL, layout::akey},
 };
 
 /// What a path was for some time.

@@ -14,11 +14,10 @@ use super::{
 };
 use crate::{
     Changes, ExtendedAttributes, FsError, Inode,
-    file::FILE_BYTES_MAX,
-    folder::{OwnTimes, Touch},
+    attributes::xattrs,
+    file::{FILE_BYTES_MAX, stored_bytes::rounded},
+    format::folder::{OwnTimes, Touch},
     lease::{Lease, Mode},
-    stored_bytes::rounded,
-    xattrs,
 };
 
 /// How long the times and links of a folder that has spread are believed. They cost requests to all its parts.

@@ -13,8 +13,8 @@ use daos_xstream::{Env, boxed, sync::Semaphore};
 use super::{Inner, Mount, Node, storing::Reach};
 use crate::{
     FileLock, FsError, LockKind,
-    file_locks::{Held, LOCKS, LockCall, Outcome, encode},
     lease::{Lease, Mode},
+    timed::file_locks::{Held, LOCKS, LockCall, Outcome, encode},
 };
 
 /// The locks of one file.

@@ -17,14 +17,10 @@ use super::{
 };
 use crate::{
     Directory, FileType, FsError, Inode,
-    directory::Place,
-    entry::Read,
-    folder::OWN_DKEY,
-    inode::ALL,
-    layout,
+    directory::{Place, entry::Read, path::check_name},
+    format::{folder::OWN_DKEY, inode::ALL, layout},
     lease::{Lease, Mode},
-    path::check_name,
-    spread::has_one_shard,
+    timed::spread::has_one_shard,
 };
 
 /// Names that are listed at once. A folder of fewer is cached as a whole.

@@ -32,7 +32,11 @@ use daos_xstream::{
     sync::{Budget, Notify, Semaphore},
 };
 
-use crate::{Fs, FsError, Inode, fs::Shared, lease::Leases, weak_map::WeakMap};
+use crate::{
+    Fs, FsError, Inode,
+    fs::{Shared, weak_map::WeakMap},
+    lease::Leases,
+};
 
 mod attributes;
 mod credit;

@@ -23,15 +23,15 @@ use super::{
 };
 use crate::{
     Attributes, File, Fs, FsError, Kind, NewEntry, RenameMode,
-    directory::making::beside,
+    attributes::xattrs,
+    directory::{making::beside, path::check_name},
     error::shown,
-    folder::Touch,
-    inode::akeys_without_data,
+    format::{folder::Touch, inode::akeys_without_data},
     lease::{Lease, Mode},
-    moving::Manner,
-    path::check_name,
-    spread::{SPREAD_FROM, is_sampled},
-    xattrs,
+    timed::{
+        rename::Manner,
+        spread::{SPREAD_FROM, is_sampled},
+    },
 };
 
 /// Names from which a folder spreads while its creates are gathered. In a folder that has spread they are not.

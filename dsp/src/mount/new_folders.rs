@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     FsError, Inode,
-    folder::OwnTimes,
+    format::folder::OwnTimes,
     lease::{Lease, Mode},
 };
 

@@ -15,10 +15,9 @@ use daos_xstream::{Env, Time, sync::Semaphore};
 use super::{gathered::Gathered, read_ahead::ReadAhead};
 use crate::{
     Changes, Directory, File, FsError, Inode,
-    directory::Place,
-    entry::Read,
+    directory::{Place, entry::Read},
     error::shown,
-    folder::{OwnTimes, Touch},
+    format::folder::{OwnTimes, Touch},
     lease::{Lease, Mode},
 };
 

@@ -24,7 +24,11 @@ use super::{
     node::{Contents, Pending},
 };
 use crate::{
-    FsError, directory::making::beside, error::shown, layout::akey, lease::Lease, shrinking::shrunk,
+    FsError,
+    directory::making::beside,
+    error::shown,
+    format::{layout::akey, shrinking::shrunk},
+    lease::Lease,
 };
 
 /// The pause before a step is repeated whose call has failed.

@@ -9,7 +9,11 @@ use daos_types::Epoch;
 use daos_xstream::{Env, IoBuffer, boxed};
 
 use super::{Inner, Mount, Node, gathered::room_to_write, node::Cached, room::Way, storing::Reach};
-use crate::{FsError, error::shown, file::FILE_BYTES_MAX, stored_bytes::rounded};
+use crate::{
+    FsError,
+    error::shown,
+    file::{FILE_BYTES_MAX, stored_bytes::rounded},
+};
 
 /// A write under the write lease that waits for media. The lease is not given back, and the mark stays, while it lasts.
 struct Write<'a, E: Env>(&'a Inner<E>, &'a Node<E>);

@@ -43,14 +43,18 @@ pub use usage::{GroupBy, Subject, Usage, UsageReport};
 
 use crate::{
     FileType, Fs, FsError, Inode,
-    directory::Place,
-    entry::pointer_of,
+    directory::{
+        Place,
+        entry::pointer_of,
+        path::{Last, check_name, walk},
+    },
     error::shown,
-    folder::{OWN_DKEY, PARTS},
-    inode::{AKEYS, akeys_without_data},
-    layout::akey,
-    path::{Last, check_name, walk},
-    stored::Stored,
+    format::{
+        folder::{OWN_DKEY, PARTS},
+        inode::{AKEYS, akeys_without_data},
+        layout::akey,
+        stored::Stored,
+    },
 };
 
 /// Holds the attributes with any name, and the parts of a folder. The first bytes of most files are longer, and stay with the target.

@@ -25,13 +25,13 @@ use daos_xstream::{Defect, Env, boxed, join_all};
 use super::Found;
 use crate::{
     Directory, FileType, Fs, FsError, Inode, Kind, Timestamp,
-    entry::Read,
-    folder::{NameChange, Touch, subfolder},
-    in_use::is_in_use,
-    inode::{akeys_without_data, records_of},
-    layout::akey,
-    timed::{is_not_empty, is_outdated},
-    transaction::Transaction,
+    directory::entry::Read,
+    format::{
+        folder::{NameChange, Touch, subfolder},
+        inode::{akeys_without_data, records_of},
+        layout::akey,
+    },
+    timed::{in_use::is_in_use, is_not_empty, is_outdated, transaction::Transaction},
 };
 
 /// A canary: a purge removes a file that has changed since the scan.

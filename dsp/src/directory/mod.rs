@@ -1,0 +1,481 @@
+//! Directories: entries by name.
+
+use std::{cell::Cell, rc::Rc};
+
+use daos_dsr::client::{Anchor, Array, Change, Document, ObjectAddress, Page, Record, TargetObjects};
+use daos_types::{Epoch, ObjectId};
+use daos_xstream::{both, boxed, join_all};
+
+use crate::{
+    ExtendedAttributes, File, FileType, FsError, Inode,
+    attributes::xattrs,
+    directory::path::check_name,
+    error::shown,
+    file::WHOLE_FILE_BYTES_MAX,
+    format::{
+        folder::{OWN_DKEY, Touch},
+        inode::{AKEYS, ALL, akeys_without_data},
+        layout::{FileOptions, akey},
+    },
+    fs::{Shared, Store, locks::Turn},
+    timed::attempts::Attempts,
+};
+
+mod attributes;
+pub(crate) mod entry;
+pub(crate) mod making;
+pub(crate) mod opened;
+mod parents;
+pub(crate) mod path;
+mod removal;
+pub(crate) mod rename;
+pub(crate) mod visited;
+
+/// Where attributes are stored: a dkey of a document.
+pub(crate) struct Place<T> {
+    pub(crate) document: Rc<Document<T>>,
+    pub(crate) dkey: Vec<u8>,
+}
+
+impl<T> Clone for Place<T> {
+    fn clone(&self) -> Self {
+        Self { document: self.document.clone(), dkey: self.dkey.clone() }
+    }
+}
+
+impl<T: TargetObjects> Place<T> {
+    /// The shard that has it.
+    pub(crate) fn address(&self) -> Result<ObjectAddress, FsError> {
+        Ok(self.document.step(&self.dkey, Vec::new(), Change::Nothing)?.at)
+    }
+}
+
+/// An entry of a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// Its name.
+    pub name: Vec<u8>,
+    /// Its attributes. The size of a file that is being written may be more.
+    pub inode: Inode,
+}
+
+/// An open directory.
+pub struct Directory<T> {
+    pub(crate) shared: Rc<Shared<T>>,
+    pub(crate) document: Rc<Document<T>>,
+    /// Where the directory's own attributes are, as long as no directory has moved since.
+    pub(crate) place: Place<T>,
+    moves: u64,
+    /// See [`handed_on`](Self::handed_on).
+    options: Cell<FileOptions>,
+}
+
+impl<T> Clone for Directory<T> {
+    fn clone(&self) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            document: self.document.clone(),
+            place: self.place.clone(),
+            moves: self.moves,
+            options: self.options.clone(),
+        }
+    }
+}
+
+impl<T: Store> Directory<T> {
+    pub(crate) fn new(shared: &Rc<Shared<T>>, object: ObjectId, place: Place<T>) -> Result<Self, FsError> {
+        let document = Rc::new(Document::open(&shared.targets, object)?);
+        let (shared, moves) = (shared.clone(), shared.moves.get());
+        Ok(Self { shared, document, place, moves, options: Cell::default() })
+    }
+
+    /// What it hands on to what is made in it, as far as this handle knows. No lookup leads to the root, so its handles know that together.
+    pub(crate) fn handed_on(&self) -> &Cell<FileOptions> {
+        let is_root = Rc::ptr_eq(&self.place.document, &self.shared.superblock_document);
+        if is_root { &self.shared.root_options } else { &self.options }
+    }
+
+    /// The document that holds the entries.
+    pub fn object(&self) -> ObjectId {
+        self.document.id()
+    }
+
+    /// The epoch that it shows, if that is not the present.
+    pub fn read_at(&self) -> Option<Epoch> {
+        self.shared.options.read_at
+    }
+
+    /// How many moves of directories there had been when this handle was made.
+    pub(crate) fn moves(&self) -> u64 {
+        self.moves
+    }
+
+    pub(crate) fn read_epoch(&self) -> Epoch {
+        self.shared.read_epoch()
+    }
+
+    /// The directory that an entry of this one is, as its attributes were just read. No request is made.
+    pub fn child(&self, name: &[u8], inode: &Inode) -> Result<Self, FsError> {
+        if inode.file_type != FileType::Directory {
+            return Err(FsError::NotADirectory(shown(name)));
+        }
+        let place = Place { document: self.document.clone(), dkey: name.to_vec() };
+        let child = Self::new(&self.shared, inode.object, place)?;
+        child.options.set(inode.options);
+        Ok(child)
+    }
+
+    /// The same directory, after somebody has moved it to `name` in `parent`.
+    #[must_use]
+    pub fn moved(&self, parent: &Self, name: &[u8]) -> Self {
+        let place = Place { document: parent.document.clone(), dkey: name.to_vec() };
+        Self { place, ..self.clone() }
+    }
+
+    /// The place of a name. In a folder that has spread, [`Shared::read`] finds the part.
+    pub(crate) fn place_of(&self, name: &[u8]) -> Place<T> {
+        Place { document: self.document.clone(), dkey: name.to_vec() }
+    }
+
+    /// What is stored under a name.
+    pub(crate) async fn inode(&self, epoch: Epoch, name: &[u8]) -> Result<Option<Inode>, FsError> {
+        Ok(self
+            .shared
+            .read(&self.place_of(name), epoch, akeys_without_data())
+            .await?
+            .map(|found| found.inode))
+    }
+
+    pub(crate) async fn existing(&self, epoch: Epoch, name: &[u8]) -> Result<Inode, FsError> {
+        self.inode(epoch, name).await?.ok_or_else(|| FsError::NotFound(shown(name)))
+    }
+
+    /// Attributes of the directory itself.
+    #[boxed]
+    pub async fn own_inode(&self) -> Result<Inode, FsError> {
+        let (object, akeys) = (Some(self.object()), akeys_without_data());
+        let inode = self.shared.read_existing(&self.place, object, self.read_epoch(), akeys).await?.inode;
+        self.handed_on().set(inode.options);
+        self.exact(inode).await
+    }
+
+    /// The attributes, with the size that a file being written has by now, or the times that a directory has.
+    pub(crate) async fn exact(&self, mut inode: Inode) -> Result<Inode, FsError> {
+        if self.shared.is_timed() && inode.file_type == FileType::Directory {
+            self.shared.own_times(inode.object).await?.apply(&mut inode);
+        }
+        if inode.writing {
+            let array = Array::open(&self.shared.targets, inode.object)?;
+            inode.size = inode.size.max(array.size(self.read_epoch()).await?);
+        }
+        Ok(inode)
+    }
+
+    /// Attributes of an entry; links are not followed.
+    #[boxed]
+    pub async fn stat(&self, name: &[u8]) -> Result<Inode, FsError> {
+        check_name(name)?;
+        self.exact(self.existing(self.read_epoch(), name).await?).await
+    }
+
+    /// The same in one request, but the size of a file that is being written may be more, and a directory's times later.
+    #[boxed]
+    pub async fn peek(&self, name: &[u8]) -> Result<Inode, FsError> {
+        check_name(name)?;
+        self.existing(self.read_epoch(), name).await
+    }
+
+    /// Opens a directory in this one.
+    #[boxed]
+    pub async fn open_directory(&self, name: &[u8]) -> Result<Self, FsError> {
+        check_name(name)?;
+        self.child(name, &self.existing(self.read_epoch(), name).await?)
+    }
+
+    /// Opens a file in this directory.
+    #[boxed]
+    pub async fn open(&self, name: &[u8]) -> Result<File<T>, FsError> {
+        check_name(name)?;
+        self.open_found(name, self.existing(self.read_epoch(), name).await?).await
+    }
+
+    /// Opens a file that was found under this name. Others may remove or replace it meanwhile.
+    #[boxed]
+    pub(crate) async fn open_found(&self, name: &[u8], mut inode: Inode) -> Result<File<T>, FsError> {
+        let mut attempts = Attempts::default();
+        loop {
+            let file = File::open(self, name, &inode)?;
+            if file.0.begin_use().await? {
+                return Ok(file);
+            }
+            attempts.note(name, &inode.object.to_bytes())?;
+            inode = self.existing(self.read_epoch(), name).await?;
+        }
+    }
+
+    /// Attributes and first block of an entry, in one request. If a file has more than that it comes open, so that the rest
+    /// belongs to the same file whatever others do to its name.
+    #[boxed]
+    pub async fn open_and_read(&self, name: &[u8]) -> Result<(Inode, Vec<u8>, Option<File<T>>), FsError> {
+        let (inode, first, _) = self.read_entry(name, AKEYS).await?;
+        self.open_rest(name, inode, first).await
+    }
+
+    /// The same, with the extended attributes.
+    #[boxed]
+    pub async fn open_and_read_all(
+        &self,
+        name: &[u8],
+    ) -> Result<(Inode, Vec<u8>, Option<File<T>>, ExtendedAttributes), FsError> {
+        loop {
+            let (found, first, xattrs) = self.read_entry(name, &ALL).await?;
+            let object = found.object;
+            let (inode, first, file) = self.open_rest(name, found, first).await?;
+            if inode.object == object {
+                return Ok((inode, first, file, xattrs));
+            }
+        }
+    }
+
+    async fn open_rest(
+        &self,
+        name: &[u8],
+        inode: Inode,
+        first: Vec<u8>,
+    ) -> Result<(Inode, Vec<u8>, Option<File<T>>), FsError> {
+        if inode.file_type != FileType::File || inode.size <= first.len() as u64 {
+            return Ok((inode, first, None));
+        }
+        if !self.shared.tells_uses() {
+            let file = File::open(self, name, &inode)?;
+            return Ok((inode, first, Some(file)));
+        }
+        let (mut found, mut attempts) = (inode, Attempts::default());
+        loop {
+            let file = File::open(self, name, &found)?;
+            if file.0.tell_use().await? {
+                match file.0.inode_and_first().await {
+                    // Somebody has removed it until the target knew.
+                    Err(FsError::NotFound(_)) => {}
+                    read => {
+                        let (inode, first) = read?;
+                        file.0.may_be_gone.set(false);
+                        return Ok((inode, first, Some(file)));
+                    }
+                }
+            }
+            attempts.note(name, &found.object.to_bytes())?;
+            found = self.existing(self.read_epoch(), name).await?;
+        }
+    }
+
+    async fn read_entry(
+        &self,
+        name: &[u8],
+        akeys: &[&'static [u8]],
+    ) -> Result<(Inode, Vec<u8>, ExtendedAttributes), FsError> {
+        check_name(name)?;
+        let found = self.shared.read_existing(&self.place_of(name), None, self.read_epoch(), akeys).await?;
+        let inode = self.exact(found.inode).await?;
+        let mut data = found.stored.first().to_vec();
+        data.resize(inode.size.min(self.shared.first_block()) as usize, 0);
+        Ok((inode, data, xattrs::parse(name, found.stored.xattrs())?))
+    }
+
+    /// The bytes of a file of at most [`WHOLE_FILE_BYTES_MAX`]: one request if it is small.
+    #[boxed]
+    pub async fn read_file(&self, name: &[u8]) -> Result<Vec<u8>, FsError> {
+        let (inode, mut data, file) = self.open_and_read(name).await?;
+        match inode.file_type {
+            FileType::Directory => return Err(FsError::IsADirectory(shown(name))),
+            FileType::Symlink => return Err(FsError::Invalid(format!("{}: a symbolic link", shown(name)))),
+            FileType::File => {}
+        }
+        if inode.size > WHOLE_FILE_BYTES_MAX {
+            return Err(FsError::TooLarge(format!("{}, to be read as a whole", shown(name))));
+        }
+        let Some(file) = file else { return Ok(data) };
+        let rest = daos_xstream::IoBuffer::zeroed(inode.size as usize - data.len());
+        let (rest, read) = file.read_chunk(data.len() as u64, rest).await;
+        read?;
+        data.extend_from_slice(rest.as_slice());
+        file.close().await?;
+        Ok(data)
+    }
+
+    /// Removes a file or link. Who has the file open works on in it. In a transactional container that ends with this call.
+    #[boxed]
+    pub async fn unlink(&self, name: &[u8]) -> Result<(), FsError> {
+        self.unlink_expected(name, None).await.map(drop)
+    }
+
+    /// The same, but only if the name is still that of `object`. False: another file has it, and stays.
+    #[boxed]
+    pub async fn unlink_of(&self, name: &[u8], object: ObjectId) -> Result<bool, FsError> {
+        self.unlink_expected(name, Some(object)).await
+    }
+
+    async fn unlink_expected(&self, name: &[u8], expected: Option<ObjectId>) -> Result<bool, FsError> {
+        check_name(name)?;
+        if self.shared.is_timed() {
+            self.shared.check_writable()?;
+            return self.unlink_timed(name, Touch::at(self.shared.now()), expected).await;
+        }
+        let turn = self.lock_entry(name).await?;
+        let inode = self.existing(turn.epoch(), name).await?;
+        if expected.is_some_and(|object| object != inode.object) {
+            return Ok(false);
+        }
+        if inode.file_type == FileType::Directory {
+            return Err(FsError::IsADirectory(shown(name)));
+        }
+        self.change(&turn, self.document.remove_dkey(turn.epoch(), name)).await?;
+        self.remove_content(&turn, name, &inode).await.map(|()| true)
+    }
+
+    /// Removes the data of something that is no directory, whose entry is gone. A file that is open under that name can be
+    /// read and written no more.
+    pub(crate) async fn remove_content(
+        &self,
+        turn: &Turn,
+        name: &[u8],
+        inode: &Inode,
+    ) -> Result<(), FsError> {
+        self.forget_open(name);
+        if inode.writing || inode.size > self.shared.first_block() {
+            Array::open(&self.shared.targets, inode.object)?.punch(turn.epoch()).await?;
+        }
+        Ok(())
+    }
+
+    /// A file that is open under this name is gone.
+    pub(crate) fn forget_open(&self, name: &[u8]) {
+        let open = self.shared.open_files.borrow_mut().remove(&(self.object(), name.to_vec()));
+        if let Some(open) = open.and_then(|open| open.upgrade()) {
+            open.forget();
+        }
+    }
+
+    /// A file that is open under `name` has another place.
+    pub(crate) fn move_open(&self, name: &[u8], to: &Self, to_name: &[u8]) {
+        let open = self.shared.open_files.borrow_mut().remove(&(self.object(), name.to_vec()));
+        if let Some(open) = open {
+            if let Some(file) = open.upgrade() {
+                file.move_to(to, to_name);
+            }
+            self.shared.open_files.borrow_mut().insert((to.object(), to_name.to_vec()), open);
+        }
+    }
+
+    /// Removes an empty directory.
+    #[boxed]
+    pub async fn rmdir(&self, name: &[u8]) -> Result<(), FsError> {
+        check_name(name)?;
+        if self.shared.is_timed() {
+            self.shared.check_writable()?;
+            return self.rmdir_timed(name, Touch::at(self.shared.now()), None).await.map(drop);
+        }
+        loop {
+            let inode = self.existing(self.read_epoch(), name).await?;
+            let child = self.child(name, &inode)?;
+            let keys = vec![
+                ((self.object(), None), false),
+                ((self.object(), Some(name.to_vec())), true),
+                ((child.object(), None), true),
+            ];
+            let turn = self.shared.turn(keys).await?;
+            // Which directory has the name could change until the locks were held.
+            if self.inode(turn.epoch(), name).await?.map(|inode| inode.object) != Some(child.object()) {
+                continue;
+            }
+            child.check_empty(turn.epoch(), name).await?;
+            self.change(&turn, self.document.remove_dkey(turn.epoch(), name)).await?;
+            child.set_removed();
+            return Ok(());
+        }
+    }
+
+    /// Refuses a directory that has entries.
+    pub(crate) async fn check_empty(&self, epoch: Epoch, name: &[u8]) -> Result<(), FsError> {
+        let mut anchor = Some(Anchor::default());
+        while let Some(from) = anchor {
+            let page = self.document.list_dkeys(epoch, &from, 16).await?;
+            for entry in &page.items {
+                if self.inode(epoch, entry).await?.is_some() {
+                    return Err(FsError::NotEmpty(shown(name)));
+                }
+            }
+            anchor = page.next;
+        }
+        Ok(())
+    }
+
+    /// Notes that the directory is gone.
+    pub(crate) fn set_removed(&self) {
+        self.shared.removed.borrow_mut().insert(self.object());
+        self.shared.moves.set(self.shared.moves.get() + 1);
+    }
+
+    pub(crate) fn check_alive(&self) -> Result<(), FsError> {
+        if self.shared.removed.borrow().contains(&self.object()) {
+            return Err(FsError::NotFound(shown(&self.place.dkey)));
+        }
+        Ok(())
+    }
+
+    /// Lists names in lexical order (a directory over several shards: shard after shard), at most `names_max` at once.
+    #[boxed]
+    pub async fn list(&self, anchor: &Anchor, names_max: u32) -> Result<Page<Vec<u8>>, FsError> {
+        let mut page = self.list_keys(anchor, names_max).await?;
+        // What a directory keeps of itself is no entry.
+        page.items.retain(|name| name != OWN_DKEY);
+        Ok(page)
+    }
+
+    /// Lists entries with their attributes, which takes a request for each, all at once.
+    #[boxed]
+    pub async fn list_with_attributes(
+        &self,
+        anchor: &Anchor,
+        entries_max: u32,
+    ) -> Result<Page<Entry>, FsError> {
+        let page = self.list(anchor, entries_max).await?;
+        let epoch = self.read_epoch();
+        let inodes = page.items.iter().map(async |name| match self.inode(epoch, name).await? {
+            Some(inode) if self.shared.is_timed() => self.exact(inode).await.map(Some),
+            inode => Ok::<_, FsError>(inode),
+        });
+        let inodes = join_all(inodes).await;
+        let mut items = Vec::with_capacity(page.items.len());
+        for (name, inode) in page.items.into_iter().zip(inodes) {
+            // A name that was removed meanwhile is none.
+            if let Some(inode) = inode? {
+                items.push(Entry { name, inode });
+            }
+        }
+        Ok(Page { items, next: page.next })
+    }
+
+    async fn lock_entry(&self, name: &[u8]) -> Result<Turn, FsError> {
+        let keys = vec![((self.object(), None), false), ((self.object(), Some(name.to_vec())), true)];
+        self.shared.turn(keys).await
+    }
+
+    /// Changes an entry, and the directory's own times with it.
+    pub(crate) async fn change(
+        &self,
+        turn: &Turn,
+        change: impl Future<Output = Result<(), daos_dsr::client::DsrError>>,
+    ) -> Result<(), FsError> {
+        if !self.shared.options.directory_times || self.moves != self.shared.moves.get() {
+            // Where the directory's attributes are now is not known any more; its next opening finds out.
+            return Ok(change.await?);
+        }
+        let now = self.shared.now().to_le_bytes();
+        let times: [Record<'_>; 2] = [(akey::MTIME, &now), (akey::CTIME, &now)];
+        let touch = self.place.document.update(turn.epoch(), &self.place.dkey, &times);
+        let (changed, touched) = both(change, touch).await;
+        changed?;
+        Ok(touched?)
+    }
+}

@@ -1,0 +1,103 @@
+//! Opening what is there, whatever it is, and files that another process has open.
+
+use std::rc::Rc;
+
+use daos_dsr::client::Document;
+use daos_types::ObjectId;
+use daos_xstream::boxed;
+
+use crate::{
+    Directory, File, FileType, Fs, FsError, Inode,
+    directory::{
+        Place,
+        path::{Last, check_name, walk},
+    },
+    error::shown,
+    fs::Store,
+};
+
+/// What a name or path has led to.
+pub enum Opened<T> {
+    /// A directory.
+    Directory(Directory<T>),
+    /// A file.
+    File(File<T>),
+    /// A symbolic link that was not to be followed.
+    Symlink,
+}
+
+/// Where a file is: what another process needs to open the same one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FilePlace {
+    /// The directory that has it.
+    pub directory: ObjectId,
+    /// Its name there.
+    pub name: Vec<u8>,
+    /// The file.
+    pub object: ObjectId,
+}
+
+impl<T: Store> Directory<T> {
+    /// Opens what has a name, whatever it is; links are not followed. Also returns its attributes.
+    #[boxed]
+    pub async fn open_any(&self, name: &[u8]) -> Result<(Opened<T>, Inode), FsError> {
+        check_name(name)?;
+        let inode = self.existing(self.read_epoch(), name).await?;
+        self.open_as(name, inode).await
+    }
+
+    #[boxed]
+    async fn open_as(&self, name: &[u8], inode: Inode) -> Result<(Opened<T>, Inode), FsError> {
+        let opened = match inode.file_type {
+            FileType::Directory => Opened::Directory(self.child(name, &inode)?),
+            FileType::Symlink => Opened::Symlink,
+            FileType::File => {
+                let file = self.open_found(name, inode).await?;
+                // Another file may have the name by now, and this one another size.
+                let inode = file.stat().await?;
+                return Ok((Opened::File(file), inode));
+            }
+        };
+        Ok((opened, self.exact(inode).await?))
+    }
+}
+
+impl<T: Store> Fs<T> {
+    /// Opens what a path leads to, whatever it is. A link at the end is followed if that is wanted. Also returns its attributes.
+    pub async fn open_any(
+        &self,
+        path: impl AsRef<[u8]>,
+        follow: bool,
+    ) -> Result<(Opened<T>, Inode), FsError> {
+        let last = if follow { Last::Follow } else { Last::Keep };
+        let walked = walk(self.root(), path.as_ref(), last).await?;
+        let Some(name) = walked.name else {
+            let inode = walked.parent.own_inode().await?;
+            return Ok((Opened::Directory(walked.parent), inode));
+        };
+        let inode = walked.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
+        walked.parent.open_as(&name, inode).await
+    }
+
+    /// Opens the file that another process has open.
+    #[boxed]
+    pub async fn open_placed(&self, place: &FilePlace) -> Result<File<T>, FsError> {
+        let document = Rc::new(Document::open(&self.0.targets, place.directory)?);
+        // Where that directory is itself is not known, and not needed.
+        let own = Place { document, dkey: place.name.clone() };
+        let parent = Directory::new(&self.0, place.directory, own)?;
+        let file = parent.open(&place.name).await?;
+        match file.object() == place.object {
+            true => Ok(file),
+            false => Err(FsError::NotFound(shown(&place.name))),
+        }
+    }
+}
+
+impl<T: Store> File<T> {
+    /// Where the file is, as far as this process knows; `None` once it was removed.
+    pub fn place(&self) -> Option<FilePlace> {
+        let place = self.0.place().ok()?;
+        Some(FilePlace { directory: place.document.id(), name: place.dkey, object: self.object() })
+    }
+}

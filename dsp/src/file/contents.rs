@@ -1,0 +1,98 @@
+//! Gives a file new contents without a moment in which it is empty.
+//!
+//! In a timed container the first [`APPEND_BYTES_MAX`] bytes come with the transaction that makes or cuts the file. In a transactional
+//! one nobody sees the steps, so all bytes are left to the caller.
+
+use daos_dsr::client::{ARRAY_BYTES_MAX, Record};
+use daos_xstream::{boxed, rpc::Status};
+
+use crate::{
+    APPEND_BYTES_MAX, Attributes, Changes, File, Fs, FsError, Kind, NewEntry,
+    directory::{
+        making::beside,
+        path::{Last, check_name, walk},
+    },
+    file::OpenFile,
+    format::{folder::Touch, layout::akey},
+    fs::{Shared, Store},
+    timed::{flags_of, timed_file::STATE},
+};
+
+impl<T: Store> Shared<T> {
+    /// What one transaction takes of a file's contents: for its first block, and for its array.
+    fn first_step<'a>(&self, data: &'a [u8]) -> (&'a [u8], &'a [u8]) {
+        data[..data.len().min(APPEND_BYTES_MAX)].split_at(data.len().min(self.first_block() as usize))
+    }
+}
+
+impl<T: Store> Fs<T> {
+    /// As [`create`](Self::create), but the file appears with the beginning of `data`. Returns how many bytes that is.
+    #[boxed]
+    pub async fn create_filled(
+        &self,
+        path: &[u8],
+        attributes: Attributes,
+        data: &[u8],
+    ) -> Result<(File<T>, usize), FsError> {
+        let shared = &self.0;
+        // `create` has the error for a path that means a folder.
+        if !shared.is_timed() || path.ends_with(b"/") {
+            return Ok((self.create(path, attributes).await?, 0));
+        }
+        let (parent, name) = walk(self.root(), path, Last::Entry).await?.absent()?;
+        check_name(&name)?;
+        let (head, tail) = shared.first_step(data);
+        let mut inode = parent.new_inode(&name, &NewEntry::new(Kind::File, attributes)).await?;
+        inode.size = (head.len() + tail.len()) as u64;
+        let in_use = shared.uses.begin(inode.object, shared.options.random);
+        let first = (&beside(&inode, head, &[])[..], tail);
+        let at = parent.insert_timed(&name, &inode, first, (Some(&in_use), Touch::at(inode.changed))).await?;
+        Ok((File::made(shared, at, &inode, Some(in_use))?, inode.size as usize))
+    }
+}
+
+impl<T: Store> File<T> {
+    /// Replaces all its bytes with the beginning of `data`, in one step. Returns how many bytes that is.
+    #[boxed]
+    pub async fn refill(&self, data: &[u8]) -> Result<usize, FsError> {
+        let file = &self.0;
+        file.check_writable()?;
+        if !file.shared.is_timed() {
+            return self.apply(&Changes { size: Some(0), ..Changes::default() }).await.map(|()| 0);
+        }
+        let (head, mut tail) = file.shared.first_step(data);
+        loop {
+            match file.try_refill(head, tail).await {
+                Ok(true) => return Ok(head.len() + tail.len()),
+                Ok(false) => {}
+                // The old bytes have to make room first.
+                Err(error) if error.errno() == Status::NO_SPACE.0 && !tail.is_empty() => tail = &[],
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+impl<T: Store> OpenFile<T> {
+    /// False: the entry has changed meanwhile.
+    async fn try_refill(&self, head: &[u8], tail: &[u8]) -> Result<bool, FsError> {
+        let (entry, end) = (self.entry().await?, (head.len() + tail.len()) as u64);
+        let (inode, now) = (&entry.inode, self.now());
+        let mut steps = self.array().steps_to_write(self.first_block(), tail).await?;
+        if head.len() < entry.stored.first().len() {
+            steps.insert(0, entry.at.step_to_clear(&[akey::DATA])?);
+        }
+        if entry.has_array(&self.shared) && (inode.writing || inode.size > end) {
+            steps.extend(self.array().steps_to_punch(end.max(self.first_block())..ARRAY_BYTES_MAX).await?);
+        }
+        let [size, modified, changed] = [end, now, inode.next_change(now)].map(u64::to_le_bytes);
+        let records: [Record<'_>; 5] = [
+            (akey::DATA, head),
+            (akey::SIZE, &size),
+            (akey::MTIME, &modified),
+            (akey::CTIME, &changed),
+            (akey::FLAGS, &flags_of(inode.options, inode.writing)),
+        ];
+        self.try_change(&entry, (STATE, &records), steps).await
+    }
+}

@@ -1,0 +1,188 @@
+//! Gaps of files: finding them, and making them.
+
+use std::ops::Range;
+
+use daos_dsr::client::{ARRAY_BYTES_MAX, Record};
+use daos_types::Epoch;
+use daos_xstream::boxed;
+
+use crate::{
+    File, FsError,
+    error::shown,
+    file::{FILE_BYTES_MAX, OpenFile},
+    format::{inode::AKEYS, layout::akey},
+    fs::Store,
+    timed::{flags_of, timed_file::STATE},
+};
+
+/// Bytes of which targets are asked at once whether there is data.
+const WINDOW_BYTES: u64 = 16 << 20;
+/// After so many empty windows a search tries to leap to the end of the gap. That may be 2^38 windows away.
+const WINDOWS_BEFORE_LEAP: u64 = 16;
+
+/// What is looked for in a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seek {
+    /// Bytes that were written.
+    Data,
+    /// A gap. The end of the file begins one.
+    Gap,
+}
+
+impl<T: Store> File<T> {
+    /// The first place from `from` on where there is such a thing; `None` if there is none before the end of the file.
+    #[boxed]
+    pub async fn seek(&self, from: u64, wanted: Seek) -> Result<Option<u64>, FsError> {
+        let (file, epoch) = (&self.0, self.0.shared.read_epoch());
+        let content = file.content_now(epoch, AKEYS).await?;
+        let size = file.exact_size(&content).await?;
+        let (first_block, stored) = (file.first_block(), content.first.len() as u64);
+        if from >= size {
+            return Ok(None);
+        }
+        match wanted {
+            Seek::Data if from < stored => return Ok(Some(from)),
+            Seek::Gap if from < first_block && stored < first_block.min(size) => {
+                return Ok(Some(from.max(stored)));
+            }
+            _ => {}
+        }
+        // Beyond the last data there is nothing to ask for, however long the file is.
+        let end = match content.size > first_block || content.writing {
+            true => file.array().size(epoch).await?.min(size),
+            false => 0,
+        };
+        let (mut at, mut windows) = (from.max(first_block), 0);
+        while at < end {
+            let (data, told) = file.array().places(epoch, at..end.min(at + WINDOW_BYTES)).await?;
+            match (wanted, data.first()) {
+                (Seek::Data, Some(first)) => return Ok(Some(first.start.max(at))),
+                (Seek::Gap, Some(first)) if first.start <= at => {
+                    if first.end < told {
+                        return Ok(Some(first.end));
+                    }
+                }
+                (Seek::Gap, _) => return Ok(Some(at)),
+                (Seek::Data, None) => {}
+            }
+            if told <= at {
+                return Err(FsError::Corrupt("a target tells nothing about a range".to_owned()));
+            }
+            (at, windows) = (told, windows + 1);
+            if wanted == Seek::Data && windows == WINDOWS_BEFORE_LEAP && at < end {
+                (at, windows) = (file.array().end_of_gap(epoch, at..end).await?, 0);
+            }
+        }
+        Ok((wanted == Seek::Gap).then_some(at.min(size)))
+    }
+
+    /// Removes the bytes of a range, which read as zeros then, and makes the file at least `size_min` bytes long. An end of the range
+    /// beyond the end of the file does not make it longer.
+    #[boxed]
+    pub async fn punch(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
+        let file = &self.0;
+        file.check_writable()?;
+        if size_min > FILE_BYTES_MAX {
+            return Err(FsError::TooLarge("a file".to_owned()));
+        }
+        match file.shared.is_timed() {
+            true => file.punch_timed(range, size_min).await,
+            false => file.punch_held(range, size_min).await,
+        }
+    }
+}
+
+/// The first block without the bytes of a range.
+fn punched(first: &[u8], range: &Range<u64>) -> Vec<u8> {
+    let place = |offset: u64| offset.min(first.len() as u64) as usize;
+    let mut first = first.to_vec();
+    let (start, end) = (place(range.start), place(range.end));
+    first[start..end.max(start)].fill(0);
+    if end == first.len() && start < end {
+        first.truncate(start);
+    }
+    first
+}
+
+impl<T: Store> OpenFile<T> {
+    /// The part of a range that lies in the array.
+    fn in_array(&self, range: &Range<u64>) -> Range<u64> {
+        range.start.max(self.first_block())..range.end.min(ARRAY_BYTES_MAX)
+    }
+
+    async fn punch_timed(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
+        let beyond = self.in_array(&range);
+        loop {
+            let found = self.entry().await?;
+            let entry = &found;
+            let has_array = entry.has_array(&self.shared);
+            // Without its last bytes the array would not tell any more how long the file is.
+            let reached = if has_array { self.array().size(Epoch::MAX).await? } else { 0 };
+            let size = entry.inode.size.max(reached).max(size_min).to_le_bytes();
+            let (first, now) = (punched(entry.stored.first(), &range), self.now().to_le_bytes());
+            let changed = entry.inode.next_change(self.now()).to_le_bytes();
+            // It is dense no more.
+            let flags = flags_of(entry.inode.options, entry.inode.writing);
+            let mut records: Vec<Record<'_>> = vec![
+                (akey::SIZE, &size),
+                (akey::MTIME, &now),
+                (akey::CTIME, &changed),
+                (akey::FLAGS, &flags),
+            ];
+            let (mut same, mut steps) = (STATE.to_vec(), Vec::new());
+            if first != entry.stored.first() {
+                records.push((akey::DATA, &first));
+                same.push(akey::DATA);
+                steps.push(entry.at.step_to_clear(&[akey::DATA])?);
+            }
+            if has_array && !beyond.is_empty() {
+                steps.extend(self.array().steps_to_punch(beyond.clone()).await?);
+            }
+            if self.try_change(&found, (&same, &records), steps).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The same in a transactional container.
+    async fn punch_held(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
+        let (place, turn) = self.lock().await?;
+        let content = self.content(&place, turn.epoch(), AKEYS).await?;
+        let size = self.exact_size(&content).await?.max(size_min).to_le_bytes();
+        let (first, now) = (punched(&content.first, &range), self.now().to_le_bytes());
+        let records: [Record<'_>; 4] =
+            [(akey::DATA, &first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
+        let beyond = self.in_array(&range);
+        let steps = turn.begin_steps(format!("removing a part of {}", shown(&place.dkey)));
+        if let Err(error) = place.document.rewrite(turn.epoch(), &place.dkey, &records).await {
+            if error.nothing_changed() {
+                steps.end();
+            }
+            return Err(error.into());
+        }
+        if !beyond.is_empty() {
+            self.array().punch_range(turn.epoch(), beyond.start, beyond.end).await?;
+        }
+        steps.end();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_first_block_loses_what_is_punched() {
+        for (range, left) in [
+            (0..0, &b"abcdef"[..]),
+            (2..4, b"ab\0\0ef"),
+            (2..6, b"ab"),
+            (0..99, b""),
+            (6..9, b"abcdef"),
+            (7..9, b"abcdef"),
+        ] {
+            assert_eq!(punched(b"abcdef", &range), left, "{range:?}");
+        }
+    }
+}

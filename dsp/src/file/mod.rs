@@ -1,0 +1,624 @@
+//! Files: the first block with the entry, the rest in an array at the file's own offsets.
+
+use std::{
+    cell::{Cell, RefCell},
+    ops::Range,
+    rc::Rc,
+};
+
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Extent, ExtentKind};
+use daos_types::{Epoch, ObjectId};
+use daos_xstream::{IoBuffer, both, boxed, sync::Semaphore};
+
+use crate::{
+    Changes, Directory, FileType, Fs, FsError, Inode, Kind, SetAttributes,
+    directory::Place,
+    error::shown,
+    format::{
+        inode::{AKEYS, akeys_without_data},
+        layout::FileOptions,
+    },
+    fs::{Shared, Store, locks::Turn},
+    timed::uses::InUse,
+};
+
+mod contents;
+mod file_bytes;
+pub(crate) mod gaps;
+pub(crate) mod stored_bytes;
+mod writing;
+
+pub(crate) use writing::truncate;
+
+/// Most bytes of a file.
+pub const FILE_BYTES_MAX: u64 = ARRAY_BYTES_MAX >> 1;
+/// Largest file that is read as a whole, in bytes: a file may state any size, and hold next to nothing.
+pub const WHOLE_FILE_BYTES_MAX: u64 = 1 << 30;
+/// Most bytes that one append writes in a timed container: they come together, or not at all.
+pub const APPEND_BYTES_MAX: usize = 256 << 10;
+/// Most bytes that a file system may store with an entry.
+pub(crate) const FIRST_BLOCK_BYTES_MAX: u32 = 64 << 10;
+
+/// An open file. Clones, and files opened again under the same name, share their state.
+pub struct File<T>(pub(crate) Rc<OpenFile<T>>);
+
+impl<T> Clone for File<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+/// What the handles of one open file share.
+pub(crate) struct OpenFile<T> {
+    pub(crate) shared: Rc<Shared<T>>,
+    object: ObjectId,
+    pub(crate) array: Rc<Array<T>>,
+    /// Directory and name; `None` once the file is unlinked.
+    pub(crate) place: RefCell<Option<Place<T>>>,
+    /// What its maker chose.
+    options: FileOptions,
+    /// Whether this process has written into the entry that the array may reach beyond the stored size.
+    writing: Cell<bool>,
+    /// Writes to the array that are under way.
+    writes: Cell<usize>,
+    /// One more than the highest offset written to the array through this handle and not yet stored as size.
+    end: Cell<u64>,
+    /// When the last of those writes has ended, in nanoseconds since 1970.
+    written_at: Cell<u64>,
+    /// Who appends, does it alone: he must know where the file ends until he has written there.
+    appending: Rc<Semaphore>,
+    /// Keeps its data from being removed.
+    pub(crate) in_use: RefCell<Option<Rc<InUse>>>,
+    /// The file may have been removed before that use began.
+    pub(crate) may_be_gone: Cell<bool>,
+    /// Who says in the entry that the array may reach further, or no more, does it alone.
+    marking: Rc<Semaphore>,
+    /// The entry was seen to say that the array may reach further.
+    is_marked: Cell<bool>,
+    /// The last change that the entry was seen to have.
+    changed: Cell<u64>,
+    is_regular: bool,
+}
+
+/// A write to the array, from before it looks at [`OpenFile::writing`] until it has noted how far it reached.
+struct ArrayWrite<'a>(&'a Cell<usize>);
+
+impl<'a> ArrayWrite<'a> {
+    fn begin(writes: &'a Cell<usize>) -> Self {
+        writes.set(writes.get() + 1);
+        Self(writes)
+    }
+}
+
+impl Drop for ArrayWrite<'_> {
+    fn drop(&mut self) {
+        self.0.set(self.0.get() - 1);
+    }
+}
+
+/// What a read has found.
+struct Seen {
+    /// Bytes of the room that lie within the file.
+    within: usize,
+    /// Some of these hold no data.
+    has_gap: bool,
+    /// The entry has changed since the last look. A mount may have stored what it had gathered after the array was read.
+    is_new: bool,
+}
+
+/// When a read asks for the entry.
+#[derive(Clone, Copy)]
+enum EntryRead {
+    /// Beside the array.
+    Beside,
+    /// After the array. An entry goes before its data, so a gap in a file that is still there is a hole.
+    After,
+}
+
+/// What an entry says about the bytes of its file.
+pub(crate) struct Content {
+    pub(crate) size: u64,
+    pub(crate) writing: bool,
+    modified: u64,
+    changed: u64,
+    pub(crate) first: Vec<u8>,
+}
+
+impl<T: Store> File<T> {
+    /// Opens the file that an entry of `parent` is, as its attributes were just read. No request is made.
+    ///
+    /// Until its first write beyond the first block, nobody knows of this handle. If another client moves the file meanwhile, writes may
+    /// fail with [`FsError::NotFound`]. [`write_chunk`](Self::write_chunk) still writes, but mounts that cache the file do not notice.
+    /// A handle from [`Directory::open`] follows its file.
+    pub fn open(parent: &Directory<T>, name: &[u8], inode: &Inode) -> Result<Self, FsError> {
+        match inode.file_type {
+            FileType::Directory => return Err(FsError::IsADirectory(shown(name))),
+            FileType::Symlink => return Err(FsError::Loop(shown(name))),
+            FileType::File => {}
+        }
+        let shared = &parent.shared;
+        let place =
+            if inode.is_in_table() { shared.linked_place(inode.object) } else { parent.place_of(name) };
+        Self::at(shared, place, inode)
+    }
+
+    /// Opens the file whose inode lies at `place`.
+    pub(crate) fn at(shared: &Rc<Shared<T>>, place: Place<T>, inode: &Inode) -> Result<Self, FsError> {
+        let key = (place.document.id(), place.dkey.clone());
+        let open = match shared.is_timed() {
+            true => shared.opened(inode.object),
+            false => shared.open_files.borrow().get(&key),
+        };
+        if let Some(open) = open.filter(|open| open.object == inode.object) {
+            return Ok(Self(open));
+        }
+        let open = Rc::new(OpenFile {
+            shared: shared.clone(),
+            object: inode.object,
+            array: Rc::new(Array::open(&shared.targets, inode.object)?),
+            place: RefCell::new(Some(place)),
+            options: inode.options,
+            writing: Cell::new(false),
+            writes: Cell::new(0),
+            end: Cell::new(0),
+            written_at: Cell::new(0),
+            appending: Semaphore::new(1),
+            in_use: RefCell::default(),
+            may_be_gone: Cell::new(false),
+            marking: Semaphore::new(1),
+            is_marked: Cell::new(false),
+            changed: Cell::new(inode.changed),
+            is_regular: inode.kind == Kind::File,
+        });
+        match shared.is_timed() {
+            true => shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open)),
+            false => shared.open_files.borrow_mut().insert(key, Rc::downgrade(&open)),
+        }
+        Ok(Self(open))
+    }
+
+    /// A file that this mount has made.
+    pub(crate) fn made(
+        shared: &Rc<Shared<T>>,
+        place: Place<T>,
+        inode: &Inode,
+        in_use: Option<Rc<InUse>>,
+    ) -> Result<Self, FsError> {
+        let file = Self::at(shared, place, inode)?;
+        file.0.writing.set(inode.writing);
+        *file.0.in_use.borrow_mut() = in_use;
+        Ok(file)
+    }
+
+    /// The array that holds what does not fit into the first block.
+    pub fn object(&self) -> ObjectId {
+        self.0.object
+    }
+
+    /// Attributes of the file, wherever others have moved it.
+    #[boxed]
+    pub async fn stat(&self) -> Result<Inode, FsError> {
+        let file = &self.0;
+        let look = async |place: &Place<T>| {
+            let parent = file.parent(place)?;
+            let inode = parent.inode(file.shared.read_epoch(), &place.dkey).await?;
+            match inode.filter(|inode| inode.object == file.object) {
+                Some(inode) => parent.exact(inode).await,
+                None => Err(FsError::NotFound(shown(&place.dkey))),
+            }
+        };
+        file.wherever(look).await
+    }
+
+    /// Whether the file was removed, as far as the last call has seen: it lasts until it is closed.
+    pub fn is_removed(&self) -> bool {
+        self.0.place.borrow().as_ref().is_none_or(|place| self.0.shared.is_orphan(place))
+    }
+
+    /// Changes attributes of the file, wherever others have moved it.
+    #[boxed]
+    pub async fn set_attributes(&self, set: SetAttributes) -> Result<(), FsError> {
+        self.apply(&set.into()).await
+    }
+
+    /// The same for any attributes.
+    #[boxed]
+    pub async fn apply(&self, changes: &Changes) -> Result<(), FsError> {
+        let file = &self.0;
+        let change = async |place: &Place<T>| {
+            file.parent(place)?.change_attributes(&place.dkey, Some(file.object), changes).await
+        };
+        file.wherever(change).await
+    }
+
+    /// Stores how far the file reaches and when it has changed, and makes it last.
+    #[boxed]
+    pub async fn sync(&self) -> Result<(), FsError> {
+        match self.0.shared.is_timed() {
+            true => self.0.store_size(false).await,
+            false => Fs(self.0.shared.clone()).sync().await.map(drop),
+        }
+    }
+
+    /// Bytes of the file, as written so far.
+    #[boxed]
+    pub async fn size(&self) -> Result<u64, FsError> {
+        let content = self.0.content_now(self.0.shared.read_epoch(), akeys_without_data()).await?;
+        let size = self.0.exact_size(&content).await?;
+        self.0.check_end(&content).await.map(|()| size)
+    }
+
+    /// Fills the buffer's bytes in use from `offset`; returns how many of them lie within the file. Bytes that do not, and
+    /// gaps, become zero.
+    #[boxed]
+    pub async fn read(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<usize, FsError>) {
+        let (room, seen) = self.0.look(offset, room, EntryRead::Beside).await;
+        match seen {
+            // What was a gap when its target was asked may be written by the time that the size was.
+            Ok(seen) if (seen.has_gap || seen.is_new) && self.0.shared.tells_uses() => {
+                let (mut room, again) = self.0.look(offset, room, EntryRead::After).await;
+                let within = again.map(|again| again.within.min(seen.within));
+                if let Ok(within) = within {
+                    room.as_mut_slice()[within..].fill(0);
+                }
+                (room, within)
+            }
+            seen => (room, seen.map(|seen| seen.within)),
+        }
+    }
+
+    /// Fills the buffer from `offset`, a place beyond the first block that the caller knows to lie within the file: one
+    /// request per cell, and nothing is asked about the size. In a timed container the entry is read too, so that a mount stores what it has gathered.
+    #[boxed]
+    pub async fn read_chunk(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
+        debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
+        let (file, epoch) = (&self.0, self.0.shared.read_epoch());
+        if !file.shared.tells_uses() {
+            let (room, result) = file.array.read(epoch, offset, room).await;
+            return (room, result.map(drop).map_err(FsError::from));
+        }
+        let before = file.changed.get();
+        let is_new = async || match file.content_now(epoch, akeys_without_data()).await {
+            Err(error) if file.was_left_behind(&error) => Ok(false),
+            content => content.map(|content| file.note_change(before, &content)),
+        };
+        let (room, read) = match both(file.array.read(epoch, offset, room), is_new()).await {
+            ((room, _), Err(error)) => return (room, Err(error)),
+            ((room, _), Ok(true)) => file.array.read(epoch, offset, room).await,
+            (read, Ok(false)) => read,
+        };
+        let checked = match read {
+            // See `EntryRead::After`.
+            Ok(read) if read.extents.iter().any(|extent| extent.kind != ExtentKind::Data) => {
+                is_new().await.map(drop)
+            }
+            read => read.map(drop).map_err(FsError::from),
+        };
+        (room, checked)
+    }
+
+    /// Writes the buffer's bytes in use at `offset` and gives the buffer back. A write that a full pool refuses may leave a prefix of its data,
+    /// and no gap. The error then says how long that is; [`write_some`](Self::write_some) returns the number.
+    #[boxed]
+    pub async fn write(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
+        let (data, written, result) = self.write_prefix(offset, data).await;
+        let result = result.map_err(|error| error.after_prefix(written, offset));
+        (data, result)
+    }
+
+    /// Writes like POSIX's `pwrite`: returns how many bytes from the start were written, and fails only if none was.
+    #[boxed]
+    pub async fn write_some(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<usize, FsError>) {
+        match self.write_prefix(offset, data).await {
+            (data, 0, Err(error)) => (data, Err(error)),
+            (data, written, _) => (data, Ok(written)),
+        }
+    }
+
+    /// Writes bytes at `offset`.
+    #[boxed]
+    pub async fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), FsError> {
+        self.write(offset, IoBuffer::copy_of(data)).await.1
+    }
+
+    /// Writes from front to back. Returns how many bytes were written, also with an error.
+    async fn write_prefix(&self, offset: u64, data: IoBuffer) -> (IoBuffer, usize, Result<(), FsError>) {
+        let file = &self.0;
+        let place = match file.place().and_then(|place| file.check_writable().map(|()| place)) {
+            Ok(place) => place,
+            Err(error) => return (data, 0, Err(error)),
+        };
+        if data.is_empty() {
+            return (data, 0, Ok(()));
+        }
+        if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
+            return (data, 0, Err(FsError::TooLarge(shown(&place.dkey))));
+        }
+        if offset < file.first_block() {
+            let mut written = 0;
+            let result = file.write_from_first_block(offset as usize, &data, &mut written).await;
+            return (data, written, result);
+        }
+        let _write = ArrayWrite::begin(&file.writes);
+        // The entry first: in no epoch does the array reach beyond what the entry admits.
+        match file.begin_writing().await.and_then(|()| file.shared.ticket()) {
+            Ok(ticket) => file.write_array(ticket.epoch(), offset, data).await,
+            Err(error) => (data, 0, Err(error)),
+        }
+    }
+
+    /// Writes the buffer's bytes in use where the file ends, gives the buffer back, and tells where they are. No two appends write
+    /// to the same place, whoever makes them. In a timed container more than [`APPEND_BYTES_MAX`] are not written at once: the
+    /// range says how many were, and the next append goes on.
+    #[boxed]
+    pub async fn append(&self, data: IoBuffer) -> (IoBuffer, Result<Range<u64>, FsError>) {
+        let _one = self.0.appending.acquire().await;
+        if self.0.shared.is_timed() {
+            let written = match self.0.check_writable() {
+                Ok(()) if data.is_empty() => self.size().await.map(|size| size..size),
+                Ok(()) => {
+                    let part = &data.as_slice()[..data.len().min(APPEND_BYTES_MAX)];
+                    self.0.append_timed(part).await.map(|offset| offset..offset + part.len() as u64)
+                }
+                Err(error) => Err(error),
+            };
+            return (data, written);
+        }
+        let offset = match self.size().await {
+            Ok(offset) => offset,
+            Err(error) => return (data, Err(error)),
+        };
+        let (data, written) = self.write(offset, data).await;
+        let end = offset + data.len() as u64;
+        (data, written.map(|()| offset..end))
+    }
+
+    /// Writes beyond the first block of a file that was made with its final size: nothing is noted about the size.
+    #[boxed]
+    pub async fn write_chunk(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
+        debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
+        let _write = ArrayWrite::begin(&self.0.writes);
+        // No mount caches the data of a file whose entry says that it is being written.
+        let begun = match self.0.check_writable() {
+            Ok(()) if self.0.shared.is_timed() => self
+                .0
+                .begin_writing()
+                .await
+                .or_else(|error| if self.0.was_left_behind(&error) { Ok(()) } else { Err(error) }),
+            checked => checked,
+        };
+        let ticket = match begun.and_then(|()| self.0.shared.ticket()) {
+            Ok(ticket) => ticket,
+            Err(error) => return (data, Err(error)),
+        };
+        let (data, result) = self.0.array.write(ticket.epoch(), offset, data).await;
+        (data, result.map_err(FsError::from))
+    }
+
+    /// Stores the size that the file has reached, so that others see it without asking the array.
+    #[boxed]
+    pub async fn close(self) -> Result<(), FsError> {
+        let last = Rc::strong_count(&self.0) == 1;
+        let (file, shared) = (self.0.clone(), self.0.shared.clone());
+        file.store_size(last).await?;
+        drop(self);
+        if last && Rc::strong_count(&file) == 1 && file.is_marked.get() && shared.tells_uses() {
+            // Somebody else had it open. If he closes it at the same time, one of both finds nobody.
+            file.in_use.borrow_mut().take();
+            shared.end_use(file.object).await;
+            let _ = file.store_size_timed(false, true, 0).await;
+        }
+        let object = file.object;
+        drop(file);
+        shared.end_use_at_once(object).await;
+        Ok(())
+    }
+}
+
+impl<T> OpenFile<T> {
+    /// The array that holds what does not fit into the first block.
+    pub(crate) fn object(&self) -> ObjectId {
+        self.object
+    }
+
+    pub(crate) fn array(&self) -> &Array<T> {
+        &self.array
+    }
+
+    pub(crate) fn targets(&self) -> &T {
+        &self.shared.targets
+    }
+
+    /// Somebody has set the time of the last change: closing the file does not.
+    pub(crate) fn is_unchanged(&self) {
+        self.end.set(0);
+    }
+
+    /// The caller stores the size and the time, and takes the mark away.
+    pub(crate) fn forget_writes(&self) {
+        self.is_unchanged();
+        self.writing.set(false);
+    }
+
+    /// Whether the array was written since the time of the last change was stored.
+    pub(crate) fn has_unstored_time(&self) -> bool {
+        self.end.get() > 0
+    }
+
+    /// Whether closing it may change its entry.
+    pub(crate) fn is_unsettled(&self) -> bool {
+        self.has_unstored_time() || self.writing.get() || self.is_marked.get()
+    }
+
+    /// Whether an error says that another client has moved the entry, of which a handle without a use hears nothing. Its array is still there.
+    fn was_left_behind(&self, error: &FsError) -> bool {
+        matches!(error, FsError::NotFound(_))
+            && self.in_use.borrow().is_none()
+            && self.place.borrow().is_some()
+    }
+
+    /// The file is unlinked.
+    pub(crate) fn forget(&self) {
+        *self.place.borrow_mut() = None;
+    }
+
+    /// The file has another name.
+    pub(crate) fn move_to(&self, parent: &Directory<T>, name: &[u8]) {
+        *self.place.borrow_mut() = Some(Place { document: parent.document.clone(), dkey: name.to_vec() });
+    }
+
+    pub(crate) fn place(&self) -> Result<Place<T>, FsError> {
+        let place = self.place.borrow().clone();
+        place.ok_or_else(|| FsError::NotFound("the file was removed".to_owned()))
+    }
+}
+
+impl<T: Store> OpenFile<T> {
+    /// The directory that has the file. Where that one is itself is not known.
+    pub(crate) fn parent(&self, place: &Place<T>) -> Result<Directory<T>, FsError> {
+        Directory::new(&self.shared, place.document.id(), place.clone())
+    }
+
+    pub(crate) fn check_writable(&self) -> Result<(), FsError> {
+        self.shared.check_writable()?;
+        self.is_regular
+            .then_some(())
+            .ok_or_else(|| FsError::Invalid("a pipe, socket or device has no bytes".to_owned()))
+    }
+
+    /// Whether the entry has changed since it had the time `before`.
+    fn note_change(&self, before: u64, content: &Content) -> bool {
+        self.changed.set(content.changed);
+        content.changed != before
+    }
+
+    pub(crate) fn set_marked(&self, is_marked: bool) {
+        self.is_marked.set(is_marked);
+    }
+
+    /// The number of this mount's use of the file.
+    pub(crate) fn user(&self) -> u64 {
+        self.shared.user_of(self.object)
+    }
+
+    pub(crate) fn now(&self) -> u64 {
+        self.shared.now()
+    }
+
+    /// The time to store for this handle's writes to the array. The `stored` one stays if it is that of a later change.
+    pub(crate) fn time_of_writes(&self, stored: u64) -> u64 {
+        let written_at = self.written_at.get();
+        if (written_at..=self.now()).contains(&stored) { stored } else { written_at }
+    }
+
+    pub(crate) fn first_block(&self) -> u64 {
+        self.shared.first_block()
+    }
+
+    /// Reads once: the entry, and what of the range lies in the array.
+    async fn look(&self, offset: u64, room: IoBuffer, when: EntryRead) -> (IoBuffer, Result<Seen, FsError>) {
+        let (epoch, first_block) = (self.shared.read_epoch(), self.first_block());
+        if offset > FILE_BYTES_MAX - room.len() as u64 {
+            return (room, Err(FsError::TooLarge("a read".to_owned())));
+        }
+        let akeys = if offset < first_block { AKEYS } else { akeys_without_data() };
+        let before = self.changed.get();
+        let content = self.content_now(epoch, akeys);
+        // The array's part needs a buffer of its own if it does not begin with the room.
+        let head = first_block.saturating_sub(offset).min(room.len() as u64) as usize;
+        let data = async move {
+            if head == 0 {
+                let (room, read) = self.array.read(epoch, offset, room).await;
+                (room, read.map(Some))
+            } else if head < room.len() {
+                let (tail, mut room) = (IoBuffer::for_overwrite(room.len() - head), room);
+                let (tail, read) = self.array.read(epoch, first_block, tail).await;
+                room.as_mut_slice()[head..].copy_from_slice(tail.as_slice());
+                (room, read.map(Some))
+            } else {
+                (room, Ok(None))
+            }
+        };
+        let ((mut room, read), content) = match when {
+            EntryRead::Beside => both(data, content).await,
+            EntryRead::After => (data.await, content.await),
+        };
+        let (read, content) = match (read, content) {
+            (Ok(read), Ok(content)) => (read, content),
+            (Err(error), _) => return (room, Err(error.into())),
+            (_, Err(error)) => return (room, Err(error)),
+        };
+        let stored = content.first.get(offset as usize..).unwrap_or_default();
+        let stored = &stored[..stored.len().min(head)];
+        room.as_mut_slice()[..stored.len()].copy_from_slice(stored);
+        room.as_mut_slice()[stored.len()..head].fill(0);
+        // The stored size may lag behind the array, but is never beyond the file's end.
+        let is_within = offset + room.len() as u64 <= content.size;
+        self.is_marked.set(self.is_marked.get() || content.writing);
+        let size = match if is_within { Ok(content.size) } else { self.exact_size(&content).await } {
+            Ok(size) => size,
+            Err(error) => return (room, Err(error)),
+        };
+        let within = size.saturating_sub(offset).min(room.len() as u64) as usize;
+        if within < room.len()
+            && let Err(error) = self.check_end(&content).await
+        {
+            return (room, Err(error));
+        }
+        room.as_mut_slice()[within..].fill(0);
+        let is_gap = |extent: &Extent| extent.kind != ExtentKind::Data && extent.range.start < size;
+        let has_gap =
+            stored.len() < head.min(within) || read.iter().flat_map(|read| &read.extents).any(is_gap);
+        let is_new = self.note_change(before, &content) && read.is_some();
+        (room, Ok(Seen { within, has_gap, is_new }))
+    }
+
+    /// What the entry says, wherever others have moved it.
+    pub(crate) async fn content_now(
+        &self,
+        epoch: Epoch,
+        akeys: &[&'static [u8]],
+    ) -> Result<Content, FsError> {
+        self.wherever(async |place| self.content(place, epoch, akeys).await).await
+    }
+
+    pub(crate) async fn content(
+        &self,
+        place: &Place<T>,
+        epoch: Epoch,
+        akeys: &[&'static [u8]],
+    ) -> Result<Content, FsError> {
+        let found = self.shared.read_existing(place, Some(self.object), epoch, akeys).await?;
+        let Inode { size, writing, modified, changed, .. } = found.inode;
+        Ok(Content { size, writing, modified, changed, first: found.stored.first().to_vec() })
+    }
+
+    pub(crate) async fn exact_size(&self, content: &Content) -> Result<u64, FsError> {
+        if content.writing {
+            self.is_marked.set(true);
+            return Ok(content.size.max(self.array.size(self.shared.read_epoch()).await?));
+        }
+        Ok(content.size)
+    }
+
+    /// Fails if the end that the array has told may be that of a removed file. See [`EntryRead::After`].
+    async fn check_end(&self, content: &Content) -> Result<(), FsError> {
+        if content.writing && self.shared.tells_uses() {
+            Box::pin(self.content_now(Epoch::MAX, akeys_without_data())).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn lock(&self) -> Result<(Place<T>, Turn), FsError> {
+        loop {
+            let place = self.place()?;
+            let key = (place.document.id(), Some(place.dkey.clone()));
+            let turn = self.shared.turn(vec![(key, true)]).await?;
+            // The file may have moved until the lock was held.
+            let now = self.place()?;
+            if now.document.id() == place.document.id() && now.dkey == place.dkey {
+                return Ok((place, turn));
+            }
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! What a folder of a timed container keeps of itself, below [`OWN_DKEY`] of its document and of its [parts](crate::timed::spread).
+//!
+//! Its times lie there because they change with every entry, in the same step. So does an index of its subfolders, which gives `nlink`
+//! without a counter that concurrent `mkdir` calls would fight over.
+
+use std::rc::Rc;
+
+use daos_dsr::client::{Anchor, Change, Condition, Document, Punch, Record};
+use daos_types::ObjectId;
+use daos_xstream::{boxed, join_all};
+
+use crate::{
+    Directory, FileType, FsError, Inode,
+    directory::Place,
+    format::layout::akey,
+    fs::{Shared, Store},
+    timed::transaction::Transaction,
+};
+
+/// dkey of a directory's document that is no entry. No name has a slash.
+pub(crate) const OWN_DKEY: &[u8] = b"/";
+/// akey below it: the directory is there.
+pub(crate) const ALIVE: &[u8] = b"alive";
+/// akey below it: the object IDs of its parts, 24 bytes each.
+pub(crate) const PARTS: &[u8] = b"parts";
+/// akey below it: the object ID of the folder that has its entry, and its name there. A part has that of its folder, and no name.
+/// Clients of release 0.1.0 do not keep it up.
+pub(crate) const UP: &[u8] = b"up";
+/// akey below it: each subfolder has an [`index_key`]. Folders of release 0.1.0 lack it.
+const INDEXED: &[u8] = b"indexed";
+/// What a new folder or part has below [`OWN_DKEY`].
+pub(crate) const NEW_FOLDER: &[Record<'static>] = &[(ALIVE, b"1"), (INDEXED, b"1")];
+
+/// Subfolders that are counted, at most.
+const SUBFOLDERS_MAX: usize = 4096;
+/// Entries of a folder without an index among which subfolders are looked for, at most.
+const UNINDEXED_MAX: u32 = 256;
+
+/// The akey that says that a subfolder has its entry in this document.
+fn index_key(subfolder: ObjectId) -> Vec<u8> {
+    [&b"/"[..], &subfolder.to_bytes()].concat()
+}
+
+/// The record of [`UP`].
+pub(crate) fn up_to(folder: ObjectId, name: &[u8]) -> Vec<u8> {
+    [&folder.to_bytes()[..], name].concat()
+}
+
+/// The condition that a directory is there.
+pub(crate) fn alive() -> Vec<Condition<'static>> {
+    vec![Condition::Holds(ALIVE, b"1")]
+}
+
+/// The times that a change of a folder's entries gives it.
+#[derive(Clone, Copy)]
+pub(crate) struct Touch {
+    pub(crate) modified: u64,
+    pub(crate) changed: u64,
+}
+
+impl Touch {
+    pub(crate) fn at(now: u64) -> Self {
+        Self { modified: now, changed: now }
+    }
+
+    /// The record of [`akey::MTIME`]: the time, and when it was set.
+    pub(crate) fn record(self) -> Vec<u8> {
+        [self.modified.to_le_bytes(), self.changed.to_le_bytes()].concat()
+    }
+}
+
+/// How the entry of a name changes: which subfolder it was, and which it becomes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct NameChange {
+    /// The name was free.
+    pub(crate) is_new: bool,
+    pub(crate) leaves: Option<ObjectId>,
+    pub(crate) comes: Option<ObjectId>,
+}
+
+/// The object of an inode that is a folder.
+pub(crate) fn subfolder(inode: &Inode) -> Option<ObjectId> {
+    (inode.file_type == FileType::Directory).then_some(inode.object)
+}
+
+/// The times that a folder keeps of itself. Those of its entry count where it keeps none.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct OwnTimes {
+    /// The folder was not removed.
+    pub(crate) is_alive: bool,
+    pub(crate) is_spread: bool,
+    pub(crate) accessed: Option<u64>,
+    /// With the time at which it was set.
+    pub(crate) modified: Option<(u64, u64)>,
+    pub(crate) changed: u64,
+}
+
+impl OwnTimes {
+    pub(crate) fn apply(&self, inode: &mut Inode) {
+        inode.accessed = self.accessed.unwrap_or(inode.accessed);
+        inode.modified = self.modified.map_or(inode.modified, |(time, _)| time);
+        // Its entry knows of moves.
+        inode.changed = self.changed.max(inode.changed);
+    }
+
+    pub(crate) fn touch(&mut self, touch: Touch) {
+        self.modified = Some((touch.modified, touch.changed));
+        self.changed = self.changed.max(touch.changed);
+    }
+}
+
+impl<T: Store> Shared<T> {
+    /// Adds the steps that go with a change of the entry at `at`: its folder is there, and gets new times.
+    pub(crate) fn touch(
+        &self,
+        transaction: &mut Transaction<'_>,
+        at: &Place<T>,
+        touch: Touch,
+        NameChange { is_new, leaves, comes }: NameChange,
+    ) -> Result<(), FsError> {
+        let (times, comes) = (touch.record(), comes.map(index_key));
+        let mut records: Vec<Record<'_>> = Vec::new();
+        records.extend(self.options.directory_times.then_some((akey::MTIME, &times[..])));
+        records.extend(comes.as_deref().map(|key| (key, &b"1"[..])));
+        let mut conditions = alive();
+        conditions.extend(is_new.then_some(Condition::Free(PARTS)));
+        if let Some(key) = leaves.map(index_key) {
+            let keys = [&key[..]];
+            transaction.add(&at.document.step(
+                OWN_DKEY,
+                Vec::new(),
+                Change::Remove(Punch::Akeys(OWN_DKEY, &keys)),
+            )?);
+        }
+        let change = if records.is_empty() { Change::Nothing } else { Change::Set(&records) };
+        transaction.add(&at.document.step(OWN_DKEY, conditions, change)?);
+        Ok(())
+    }
+
+    /// Adds the steps that remove the documents of a folder. They are refused unless it is empty.
+    pub(crate) async fn end_folder(
+        &self,
+        transaction: &mut Transaction<'_>,
+        folder: ObjectId,
+    ) -> Result<(), FsError> {
+        let own = Rc::new(Document::open(&self.targets, folder)?);
+        let parts = self.parts_of(&own).await?;
+        if parts.is_none() {
+            transaction.add(&own.step(OWN_DKEY, vec![Condition::Free(PARTS)], Change::Nothing)?);
+        }
+        for document in parts.iter().flat_map(|parts| parts.documents()).chain([&own]) {
+            for mut step in document.steps_to_remove()? {
+                (step.dkey, step.conditions) = (OWN_DKEY, vec![Condition::Empty]);
+                transaction.add(&step);
+            }
+        }
+        Ok(())
+    }
+
+    /// The times of a folder. Of its parts, the one that was touched last counts.
+    pub(crate) async fn own_times(&self, folder: ObjectId) -> Result<OwnTimes, FsError> {
+        let (mut times, parts) = self.times_in(&Document::open(&self.targets, folder)?).await?;
+        self.check_parts(folder, parts.as_deref());
+        let Some(parts) = parts else { return Ok(times) };
+        let parts = self.learn_parts(folder, &parts)?;
+        for found in join_all(parts.documents().iter().map(|part| self.times_in(part))).await {
+            let (part, _) = found?;
+            times.modified = times.modified.into_iter().chain(part.modified).max_by_key(|(_, set)| *set);
+            times.changed = times.changed.max(part.changed);
+        }
+        Ok(times)
+    }
+
+    /// The times that one document has, and its record of [`PARTS`].
+    async fn times_in(&self, document: &Document<T>) -> Result<(OwnTimes, Option<Vec<u8>>), FsError> {
+        let akeys = [akey::ATIME, akey::MTIME, akey::CTIME, ALIVE, PARTS];
+        let fetched = document.fetch(self.read_epoch(), OWN_DKEY, &akeys).await?;
+        let mut values: Vec<Option<Vec<u8>>> = fetched.into_iter().map(|value| value.value()).collect();
+        let (parts, is_alive) = (values.pop().flatten(), values.pop().flatten().is_some());
+        let time = |akey: usize, index: usize| {
+            Some(u64::from_le_bytes(*values.get(akey)?.as_ref()?.as_chunks::<8>().0.get(index)?))
+        };
+        let changed = time(1, 1).max(time(2, 0)).unwrap_or(0);
+        let modified = time(1, 0).map(|modified| (modified, time(1, 1).unwrap_or(0)));
+        Ok((
+            OwnTimes { is_alive, is_spread: parts.is_some(), accessed: time(0, 0), modified, changed },
+            parts,
+        ))
+    }
+
+    /// Subfolders in the index of one document; `None` without an index. It stops beyond [`SUBFOLDERS_MAX`].
+    async fn count_indexed(&self, document: &Document<T>) -> Result<Option<usize>, FsError> {
+        let (mut count, mut is_indexed, mut anchor) = (0, false, Some(Anchor::default()));
+        while let Some(from) = anchor.filter(|_| count <= SUBFOLDERS_MAX) {
+            let page = document.list_akeys(self.read_epoch(), OWN_DKEY, &from, 1024).await?;
+            count += page.items.iter().filter(|key| key.starts_with(b"/")).count();
+            is_indexed |= page.items.iter().any(|key| key == INDEXED);
+            anchor = page.next;
+        }
+        Ok((is_indexed || count > SUBFOLDERS_MAX).then_some(count))
+    }
+}
+
+impl<T: Store> Directory<T> {
+    /// `st_nlink` of the directory: 2, and one for each subfolder. It is 1 where they are too many to count, as on ext4.
+    #[boxed]
+    pub async fn links(&self) -> Result<u32, FsError> {
+        let shared = &self.shared;
+        let own = if shared.is_timed() { shared.count_indexed(&self.document).await? } else { None };
+        let Some(mut count) = own else { return self.links_by_listing().await };
+        if let Some(parts) = shared.parts_of(&self.document).await? {
+            for counted in join_all(parts.documents().iter().map(|part| shared.count_indexed(part))).await {
+                count += counted?.unwrap_or(0);
+            }
+        }
+        Ok(if count > SUBFOLDERS_MAX { 1 } else { 2 + count as u32 })
+    }
+
+    async fn links_by_listing(&self) -> Result<u32, FsError> {
+        let (mut names, mut anchor) = (Vec::new(), Some(Anchor::default()));
+        while let Some(from) = anchor {
+            let page = self.list(&from, UNINDEXED_MAX).await?;
+            names.extend(page.items);
+            if names.len() > UNINDEXED_MAX as usize {
+                return Ok(1);
+            }
+            anchor = page.next;
+        }
+        let mut links = 2;
+        for inode in join_all(names.iter().map(|name| self.inode(self.read_epoch(), name))).await {
+            links += u32::from(inode?.as_ref().and_then(subfolder).is_some());
+        }
+        Ok(links)
+    }
+}

@@ -1,0 +1,273 @@
+//! Files that somebody has open, in a timed container: others remove and move them, and he works on.
+//!
+//! # Invariants
+//!
+//! * A mount tells a file's [home](crate::format::layout::number_with_home) before it opens or makes the file, and after it has closed it. So no data goes
+//!   away that somebody still reads.
+//! * Who removes or moves a file that nobody uses, says so in the transaction. It is refused if somebody does. Then the file is
+//!   moved to the [orphans](crate::format::layout::orphans_object) instead of removed, and a note says where it is now.
+//! * The target removes an orphan when its last user has closed it, or is dead.
+
+use std::rc::Rc;
+
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Condition, Document, DsrError, Punch, Record};
+use daos_types::{Epoch, ObjectId};
+use daos_xstream::rpc::Status;
+
+use crate::{
+    FileType, FsError, Inode,
+    directory::{Place, entry::Read},
+    errno,
+    file::OpenFile,
+    format::{
+        inode::{ALL, akeys_without_data},
+        layout,
+    },
+    fs::{Shared, Store},
+    timed::{PLACE, transaction::Transaction, uses::InUse},
+};
+
+/// How often a file is looked for that others move all the time.
+const MOVES_MAX: usize = 100;
+
+impl<T: Store> OpenFile<T> {
+    /// Whether its use has begun, and the file was there then.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.in_use.borrow().is_some() && !self.may_be_gone.get()
+    }
+
+    /// Keeps others from removing the data of a file that was found. False if it has gone meanwhile.
+    pub(crate) async fn begin_use(&self) -> Result<bool, FsError> {
+        if !self.shared.tells_uses() || self.is_protected() {
+            return Ok(true);
+        }
+        if !self.tell_use().await? {
+            return Ok(false);
+        }
+        let read = async |place: &Place<T>| {
+            self.shared.read_existing(place, Some(self.object()), Epoch::MAX, akeys_without_data()).await
+        };
+        match self.wherever(read).await {
+            // It was linked before the use began, so no note says where its inode is.
+            Ok(found) if found.pointer.is_some() => *self.place.borrow_mut() = Some(found.at),
+            Ok(_) => {}
+            // A claim has come in between.
+            Err(FsError::NotFound(_)) if self.is_protected() => {}
+            Err(FsError::NotFound(_)) => {
+                self.in_use.borrow_mut().take();
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        }
+        self.may_be_gone.set(false);
+        Ok(true)
+    }
+
+    /// The same under a lease of its entry, where the file cannot have gone.
+    pub(crate) async fn claim(&self) -> Result<(), FsError> {
+        if !self.is_protected() && self.tell_use().await? {
+            self.may_be_gone.set(false);
+        }
+        Ok(())
+    }
+
+    /// Tells the target of a file that was found. False if the file is on its way out. Somebody may remove it until the target knows,
+    /// so it has to be looked for afterwards. From then on a note says where it has gone.
+    pub(crate) async fn tell_use(&self) -> Result<bool, FsError> {
+        self.may_be_gone.set(!self.is_protected());
+        let (in_use, moved) = match self.shared.begin_use(self.object()).await {
+            Err(error) if error.errno() == errno::ENOENT => return Ok(false),
+            begun => begun?,
+        };
+        if moved.is_some() {
+            *self.place.borrow_mut() = moved;
+        }
+        *self.in_use.borrow_mut() = Some(in_use);
+        Ok(true)
+    }
+
+    /// Looks at the entry, and again where it is now if others have moved it.
+    pub(crate) async fn wherever<R>(
+        &self,
+        look: impl AsyncFn(&Place<T>) -> Result<R, FsError>,
+    ) -> Result<R, FsError> {
+        let mut moves = 0;
+        loop {
+            let place = self.place()?;
+            match look(&place).await {
+                Err(FsError::NotFound(_)) if moves < MOVES_MAX && self.look_around(&place).await? => {
+                    moves += 1
+                }
+                looked => return looked,
+            }
+        }
+    }
+
+    /// Whether the file may be found elsewhere than at `from`, or there again.
+    async fn look_around(&self, from: &Place<T>) -> Result<bool, FsError> {
+        if self.in_use.borrow().is_none() {
+            return Ok(false);
+        }
+        let now = self.place()?;
+        if (now.document.id(), &now.dkey) != (from.document.id(), &from.dkey) {
+            return Ok(true);
+        }
+        let moved = match self.shared.begin_use(self.object()).await {
+            // An engine that has restarted may have forgotten this use, and removes the file.
+            Err(error) if error.errno() == errno::ENOENT => return Ok(false),
+            begun => begun?.1,
+        };
+        let found = moved.is_some();
+        if found {
+            *self.place.borrow_mut() = moved;
+        }
+        Ok(found)
+    }
+}
+
+/// Whether a transaction was refused because somebody has a file open.
+pub(crate) fn is_in_use(error: &DsrError) -> bool {
+    matches!(error, DsrError::Target { status, .. } if Status(*status) == Status::IN_USE)
+}
+
+/// What a note tells the users of a file that has moved: the directory's document, and the name in it.
+fn encode_place<T: Store>(place: &Place<T>) -> Vec<u8> {
+    [&place.document.id().to_bytes()[..], &place.dkey].concat()
+}
+
+impl<T: Store> Shared<T> {
+    /// Whether targets know what this mount has open.
+    pub(crate) fn tells_uses(&self) -> bool {
+        self.is_timed() && self.options.read_at.is_none()
+    }
+
+    /// Uses a file from now on. Also returns its place, if somebody has moved it while others used it.
+    pub(crate) async fn begin_use(
+        self: &Rc<Self>,
+        file: ObjectId,
+    ) -> Result<(Rc<InUse>, Option<Place<T>>), FsError> {
+        self.end_uses_soon();
+        // Made first: if nobody waits for the answer any more the use ends all the same.
+        let in_use = self.uses.begin(file, self.options.random);
+        let told = in_use.tell(self).await?;
+        if told.is_empty() {
+            return Ok((in_use, None));
+        }
+        let place = told.split_at_checked(24).and_then(|(directory, name)| {
+            ObjectId::from_bytes(directory).map(|directory| (directory, name.to_vec()))
+        });
+        let (directory, dkey) =
+            place.ok_or_else(|| FsError::Corrupt("the note about a file makes no sense".to_owned()))?;
+        let document = Rc::new(Document::open(&self.targets, directory)?);
+        Ok((in_use, Some(Place { document, dkey })))
+    }
+
+    /// The number of this mount's use of a file; 0 if it does not use it.
+    pub(crate) fn user_of(&self, file: ObjectId) -> u64 {
+        self.uses.of(file).map_or(0, |own| own.number)
+    }
+
+    /// Adds the step that moves a file for its users, this mount among them: refused if there are some, unless they are told the new place.
+    pub(crate) fn tell_move(
+        &self,
+        transaction: &mut Transaction<'_>,
+        inode: &Inode,
+        told: Option<&Place<T>>,
+    ) -> Result<(), FsError> {
+        if inode.file_type == FileType::File {
+            let place = told.map(encode_place);
+            transaction.add(&match &place {
+                None => self.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?,
+                Some(place) => self.step_for_users(inode.object, Vec::new(), Change::Note(place, &[]))?,
+            });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_orphan(&self, place: &Place<T>) -> bool {
+        place.document.id() == layout::orphans_object(self.superblock.options.directory_class)
+    }
+
+    /// Adds the steps that keep a file with these records for its users. Returns its place among the orphans.
+    pub(crate) fn keep_orphan(
+        &self,
+        transaction: &mut Transaction<'_>,
+        file: ObjectId,
+        records: &[Record<'_>],
+    ) -> Result<Place<T>, FsError> {
+        let orphans = layout::orphans_object(self.superblock.options.directory_class);
+        let at = Place {
+            document: Rc::new(Document::open(&self.targets, orphans)?),
+            dkey: file.to_string().into_bytes(),
+        };
+        transaction.at(&at, Vec::new(), Change::Set(records))?;
+        // Its users may write an array meanwhile.
+        let array = Array::open(&self.targets, file)?;
+        let mut removal = array.steps_to_remove_later()?;
+        removal.push(at.document.step(&at.dkey, Vec::new(), Change::Remove(Punch::Dkey(&at.dkey)))?);
+        transaction.add(&self.step_for_users(
+            file,
+            Vec::new(),
+            Change::Note(&encode_place(&at), &removal),
+        )?);
+        Ok(at)
+    }
+
+    /// Adds the steps that remove a name, and with the last name its inode. They are refused while a file is in use, unless the
+    /// caller expects that and has read [`akeys_to_move`].
+    pub(crate) async fn remove_name(
+        &self,
+        transaction: &mut Transaction<'_>,
+        entry: &Read<T>,
+        in_use: bool,
+    ) -> Result<(), FsError> {
+        let inode = &entry.inode;
+        if entry.pointer.is_some() {
+            transaction.remove(entry.name_at(), entry.same_name(&[]))?;
+            if inode.links() > 1 {
+                return self.count_links(transaction, entry, inode.links() - 1).map(drop);
+            }
+        }
+        transaction.remove(&entry.at, entry.stored.same(if in_use { &ALL } else { PLACE }))?;
+        match inode.file_type {
+            FileType::Directory => self.end_folder(transaction, inode.object).await,
+            FileType::Symlink => Ok(()),
+            FileType::File if in_use => {
+                self.keep_orphan(transaction, inode.object, &entry.stored.records()).map(drop)
+            }
+            FileType::File => self.remove_data(transaction, entry).await,
+        }
+    }
+
+    async fn remove_data(&self, transaction: &mut Transaction<'_>, entry: &Read<T>) -> Result<(), FsError> {
+        let (inode, has_array) = (&entry.inode, entry.has_array(self));
+        let array = Array::open(&self.targets, inode.object)?;
+        let unused = self.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?;
+        transaction.add(&unused);
+        let end = if inode.writing { ARRAY_BYTES_MAX } else { inode.size };
+        let steps = match array.steps_to_remove_before(end)? {
+            Some(_) if !has_array => Vec::new(),
+            // Its home frees the data afterwards, so the other vpools take no part in the transaction.
+            Some(steps) if steps.iter().any(|step| step.at.ordinal != unused.at.ordinal) => {
+                transaction.add(&self.step_for_users(inode.object, Vec::new(), Change::Note(&[], &steps))?);
+                Vec::new()
+            }
+            Some(steps) => steps,
+            None => array.steps_to_remove(has_array).await?,
+        };
+        steps.iter().for_each(|step| transaction.add(step));
+        Ok(())
+    }
+
+    /// After a name was removed: a handle of this mount that is no use finds the file no more.
+    pub(crate) fn note_removed(&self, inode: &Inode, in_use: bool) {
+        if let Some(open) = self.opened(inode.object).filter(|_| !in_use && inode.links() == 1) {
+            open.forget();
+        }
+    }
+}
+
+/// Akeys to read of an entry that is to go. All of them if it goes to the orphans.
+pub(crate) fn akeys_to_move(in_use: bool) -> &'static [&'static [u8]] {
+    if in_use { &ALL } else { akeys_without_data() }
+}

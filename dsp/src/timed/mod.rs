@@ -1,0 +1,294 @@
+//! The name space of a timed container: many processes change one tree, and do not notice each other.
+//!
+//! # Invariants
+//!
+//! * Every call is one transaction: all of its steps are made, or none, whoever dies. So the tree is whole at any moment.
+//! * A transaction states what it was built upon. If that has changed meanwhile it is refused, and built anew.
+//! * A directory is there as long as its own document says so ([`ALIVE`]). Who makes something in it, sees to that in the
+//!   same transaction.
+
+use bumpalo::Bump;
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Document, DsrError, Record};
+use daos_types::{Epoch, ObjectId};
+use daos_xstream::rpc::Status;
+
+use crate::{
+    Changes, Directory, FileType, FsError, Inode,
+    directory::Place,
+    error::shown,
+    format::{
+        folder::{ALIVE, NEW_FOLDER, NameChange, OWN_DKEY, PARTS, Touch, UP, alive, subfolder, up_to},
+        inode::{ALL, akeys_without_data, records_of},
+        layout::{FileOptions, WRITING, akey},
+        shrinking::shrunk,
+    },
+    fs::{Shared, Store},
+    timed::{
+        attempts::Attempts,
+        in_use::{akeys_to_move, is_in_use},
+        transaction::Transaction,
+        uses::InUse,
+    },
+};
+
+pub(crate) mod attempts;
+pub(crate) mod edits;
+pub(crate) mod file_locks;
+pub(crate) mod in_use;
+pub(crate) mod links;
+mod old_names;
+pub(crate) mod rename;
+mod reserve;
+pub(crate) mod spread;
+pub(crate) mod timed_file;
+pub(crate) mod transaction;
+pub(crate) mod uses;
+
+/// The akeys that say which file an entry is, and where its bytes lie.
+pub(crate) const PLACE: &[&[u8]] = &[akey::OBJECT, akey::SIZE, akey::FLAGS, akey::EXTRA];
+
+/// Whether a transaction has to be built anew, because what it was built upon has changed.
+pub(crate) fn is_outdated(error: &DsrError) -> bool {
+    match error {
+        DsrError::StaleMap { .. } => true,
+        DsrError::Target { status, in_doubt, .. } => match Status(*status) {
+            Status::CHANGED | Status::EXISTS => true,
+            Status::TRY_AGAIN => !in_doubt,
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+pub(crate) fn is_not_empty(error: &DsrError) -> bool {
+    matches!(error, DsrError::Target { status, .. } if Status(*status) == Status::NOT_EMPTY)
+}
+
+/// The flags of an entry.
+pub(crate) fn flags_of(options: FileOptions, writing: bool) -> [u8; 4] {
+    (options.to_flags() | if writing { WRITING } else { 0 }).to_le_bytes()
+}
+
+impl<T: Store> Directory<T> {
+    /// Refuses a directory that was removed.
+    pub(crate) async fn check_there(&self) -> Result<(), FsError> {
+        let mut own = self.document.fetch(self.read_epoch(), OWN_DKEY, &[ALIVE, PARTS]).await?;
+        self.shared.check_parts(self.object(), own.pop().and_then(|parts| parts.value()).as_deref());
+        match own.into_iter().any(|fetched| fetched.value().is_some()) {
+            true => Ok(()),
+            false => Err(FsError::NotFound("the folder was removed".to_owned())),
+        }
+    }
+
+    /// Where a new entry of this name goes. Refuses a name that a folder has from before it spread.
+    pub(crate) async fn place_to_add(&self, name: &[u8]) -> Result<Place<T>, FsError> {
+        let Some(parts) = self.shared.known_parts(self.object()) else { return Ok(self.place_of(name)) };
+        if parts.old_names().may_have(&self.document, name).await? {
+            let own = self.shared.form().fetch(&self.document, Epoch::MAX, name, &[akey::MODE]).await?;
+            if own.get(akey::MODE).is_some() {
+                return Err(FsError::Exists(shown(name)));
+            }
+        }
+        Ok(parts.place_of(name))
+    }
+
+    /// After a transaction that adds a name was refused: refuses for good if the name is taken, or the folder has gone.
+    pub(crate) async fn check_free(&self, name: &[u8]) -> Result<(), FsError> {
+        match self.inode(self.read_epoch(), name).await? {
+            Some(_) => Err(FsError::Exists(shown(name))),
+            None => self.check_there().await,
+        }
+    }
+
+    /// Makes an entry; there must be none of this name. A file may be in use from the beginning, and have `data` behind its first block.
+    /// Returns where the entry lies.
+    pub(crate) async fn insert_timed(
+        &self,
+        name: &[u8],
+        inode: &Inode,
+        (extra, data): (&[Record<'_>], &[u8]),
+        (mut in_use, touch): (Option<&InUse>, Touch),
+    ) -> Result<Place<T>, FsError> {
+        let shared = &self.shared;
+        shared.check_writable()?;
+        let encoded = inode.encode();
+        let mut records = encoded.records();
+        records.extend_from_slice(extra);
+        let written = shared.form().new_entry(&records);
+        let mut attempts = Attempts::default();
+        let at = loop {
+            let (at, arena) = (self.place_to_add(name).await?, Bump::new());
+            let mut transaction = Transaction::new(&arena);
+            let change = NameChange { is_new: true, comes: subfolder(inode), ..NameChange::default() };
+            shared.touch(&mut transaction, &at, touch, change)?;
+            transaction.at(&at, vec![shared.form().absent()], Change::Set(&written.records()))?;
+            if inode.file_type == FileType::Directory {
+                let document = Document::open(&shared.targets, inode.object)?;
+                let up = up_to(self.object(), name);
+                let own = [NEW_FOLDER, &[(UP, &up[..])]].concat();
+                transaction.add(&document.step(OWN_DKEY, Vec::new(), Change::Set(&own))?);
+            }
+            if !data.is_empty() {
+                let array = Array::open(&shared.targets, inode.object)?;
+                array
+                    .steps_to_write(shared.first_block(), data)
+                    .await?
+                    .iter()
+                    .for_each(|step| transaction.add(step));
+            }
+            if let Some(begins) = in_use {
+                let step = begins.step(shared)?;
+                // Where one target has both, one request is enough. Otherwise the use begins first.
+                match transaction.is_at(step.at.ordinal) {
+                    true => transaction.add(&step),
+                    false => {
+                        begins.tell(shared).await?;
+                        in_use = None;
+                    }
+                }
+            }
+            match transaction.commit(&shared.targets).await {
+                Ok(()) => break at,
+                Err(error) if is_outdated(&error) => {
+                    self.check_free(name).await?;
+                    attempts.note_refusal(name, &transaction, &error)?;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        };
+        self.spread_if_due(inode.object).await;
+        Ok(at)
+    }
+
+    /// Removes a name of anything but a directory. False if it is not that of the `expected` inode.
+    pub(crate) async fn unlink_timed(
+        &self,
+        name: &[u8],
+        touch: Touch,
+        expected: Option<ObjectId>,
+    ) -> Result<bool, FsError> {
+        let (shared, place, mut in_use) = (&self.shared, self.place_of(name), false);
+        let mut attempts = Attempts::default();
+        loop {
+            let entry = shared.read_existing(&place, None, Epoch::MAX, akeys_to_move(in_use)).await?;
+            if expected.is_some_and(|object| object != entry.inode.object) {
+                return Ok(false);
+            }
+            if entry.inode.file_type == FileType::Directory {
+                return Err(FsError::IsADirectory(shown(name)));
+            }
+            let arena = Bump::new();
+            let mut transaction = Transaction::new(&arena);
+            shared.touch(&mut transaction, entry.name_at(), touch, NameChange::default())?;
+            shared.remove_name(&mut transaction, &entry, in_use).await?;
+            match transaction.commit(&shared.targets).await {
+                Ok(()) => {
+                    shared.note_removed(&entry.inode, in_use);
+                    return Ok(true);
+                }
+                // If this mount has just closed it, its target may not know yet.
+                Err(error) if is_in_use(&error) => in_use = !shared.end_use(entry.inode.object).await,
+                Err(error) if is_outdated(&error) => attempts.note_refusal(name, &transaction, &error)?,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// The same for an empty directory.
+    pub(crate) async fn rmdir_timed(
+        &self,
+        name: &[u8],
+        touch: Touch,
+        expected: Option<ObjectId>,
+    ) -> Result<bool, FsError> {
+        let (shared, place) = (&self.shared, self.place_of(name));
+        let mut attempts = Attempts::default();
+        loop {
+            let entry = shared.read_existing(&place, None, Epoch::MAX, akeys_without_data()).await?;
+            if expected.is_some_and(|object| object != entry.inode.object) {
+                return Ok(false);
+            }
+            let leaves = subfolder(&entry.inode).ok_or_else(|| FsError::NotADirectory(shown(name)))?;
+            let arena = Bump::new();
+            let mut transaction = Transaction::new(&arena);
+            let change = NameChange { leaves: Some(leaves), ..NameChange::default() };
+            shared.touch(&mut transaction, &entry.at, touch, change)?;
+            shared.remove_name(&mut transaction, &entry, false).await?;
+            match transaction.commit(&shared.targets).await {
+                Ok(()) => return Ok(true),
+                Err(error) if is_not_empty(&error) => return Err(FsError::NotEmpty(shown(name))),
+                Err(error) if is_outdated(&error) => attempts.note_refusal(name, &transaction, &error)?,
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+impl<T: Store> Shared<T> {
+    /// Changes attributes of the inode that a place leads to, the size of a file among them, at the time `now`.
+    pub(crate) async fn change_timed(
+        &self,
+        place: &Place<T>,
+        object: Option<ObjectId>,
+        changes: &Changes,
+        now: u64,
+    ) -> Result<(), FsError> {
+        // Only a cut changes the first block.
+        let akeys =
+            if changes.size.is_some() || !changes.xattrs.is_empty() { &ALL } else { akeys_without_data() };
+        let mut attempts = Attempts::default();
+        loop {
+            let entry = self.read_existing(place, object, Epoch::MAX, akeys).await?;
+            let after = changes.applied(&place.dkey, &entry.inode, now)?;
+            let mut fields = after.fields_unlike(&entry.inode);
+            let (mut same, arena) = (vec![akey::OBJECT, akey::FLAGS, akey::EXTRA], Bump::new());
+            // The version of the content is taken from it.
+            same.extend(changes.modified.map(|_| akey::MTIME));
+            if let Some(xattrs) = changes.xattrs_applied(&place.dkey, entry.stored.xattrs())? {
+                same.push(akey::XATTRS);
+                fields.push((akey::XATTRS, xattrs));
+            }
+            if let Some(size) = changes.size {
+                same.push(akey::SIZE);
+                if let Some(first) =
+                    entry.stored.first().get(..size as usize).filter(|first| *first != entry.stored.first())
+                {
+                    same.push(akey::DATA);
+                    fields.push((akey::DATA, first.to_vec()));
+                }
+            }
+            let mut transaction = Transaction::new(&arena);
+            let (same, written) = entry.stored.change(&same, &records_of(&fields));
+            if let Some(akeys) = shrunk([entry.stored.first(), entry.stored.xattrs()], &written.records()) {
+                transaction.add(&entry.at.step_to_clear(akeys)?);
+            }
+            transaction.at(&entry.at, same, Change::Set(&written.records()))?;
+            if let Some(size) = changes.size.filter(|_| entry.has_array(self)) {
+                let array = Array::open(&self.targets, after.object)?;
+                let steps = array.steps_to_punch(size.max(self.first_block())..ARRAY_BYTES_MAX).await?;
+                steps.iter().for_each(|step| transaction.add(step));
+            }
+            if after.file_type == FileType::Directory && changes.accessed.or(changes.modified).is_some() {
+                // A directory's own times count before those of its entry.
+                let mut times = vec![(akey::CTIME, after.changed.to_le_bytes().to_vec())];
+                times.extend(changes.accessed.map(|_| (akey::ATIME, after.accessed.to_le_bytes().to_vec())));
+                let touch = Touch { modified: after.modified, changed: after.changed };
+                times.extend(changes.modified.map(|_| (akey::MTIME, touch.record())));
+                let own = Document::open(&self.targets, after.object)?;
+                transaction.add(&own.step(OWN_DKEY, alive(), Change::Set(&records_of(&times)))?);
+            }
+            match transaction.commit(&self.targets).await {
+                Ok(()) => {
+                    if let Some(open) = self.opened(after.object).filter(|_| changes.modified.is_some()) {
+                        open.is_unchanged();
+                    }
+                    return Ok(());
+                }
+                Err(error) if is_outdated(&error) => {
+                    attempts.note_refusal(&place.dkey, &transaction, &error)?
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
