@@ -9,7 +9,7 @@ from pathlib import Path
 from .facts import Facts
 
 PROGRAMS = ["daos", "dmg", "dfuse", "daos_engine", "daos_s3", "ddb"]
-SOURCES = ["client/cli/src", "client/dfuse/src", "client/s3/src", "engine/src", "vos/ddb/src"]
+SOURCES = ["client/cli/src", "client/dfuse/src", "client/program/src", "client/s3/src", "engine/src", "vos/ddb/src"]
 # No option has this among its possible values.
 NO_VALUE = "?"
 

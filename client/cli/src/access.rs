@@ -1,12 +1,14 @@
 //! Who may do what with a pool or a container: the commands of both programs.
 
-use std::{path::PathBuf, process::Command};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use daos::{Acl, Capabilities, Client, DaosError, Entry, OpenOptions, Ownership};
+use daos_program::{
+    accounts::numbers_of,
+    output::{Answer, Failure, warn},
+};
 use serde_json::json;
-
-use crate::output::{Answer, Failure, warn};
 
 /// What is done with the list of a pool or container, which `Place` names.
 #[derive(Clone, Debug, Subcommand)]
@@ -200,19 +202,6 @@ fn parsed(text: &str) -> Result<Entry, Failure> {
 /// The number of a user (`passwd`) or a group.
 fn number_of(database: &str, name: &str) -> Option<u32> {
     numbers_of(database, name).next()?
-}
-
-/// What the system knows of a user (`passwd`: his number, then that of his group) or a group. Its own tool knows those, too, that no
-/// file lists.
-pub fn numbers_of(database: &str, name: &str) -> impl Iterator<Item = Option<u32>> + use<> {
-    fields_of(database, name).into_iter().skip(2).map(|field| field.parse().ok())
-}
-
-/// What a database of the system says of somebody, by name or number; the first field is his name.
-pub fn fields_of(database: &str, name: &str) -> Vec<String> {
-    let found = Command::new("getent").args([database, name]).output();
-    let line = found.map(|found| String::from_utf8_lossy(&found.stdout).into_owned()).unwrap_or_default();
-    line.trim().split(':').map(str::to_owned).collect()
 }
 
 #[cfg(test)]

@@ -8,9 +8,8 @@ use std::{
 };
 
 use daos::{VALUE_BYTES_MAX, fs::errno};
+use daos_program::output::Failure;
 use daos_types::input::Limit;
-
-use crate::output::Failure;
 
 const ACL_FILE: Limit = Limit { what: "an ACL file", bytes_max: 1 << 20 };
 /// The value of `daos kv put`.

@@ -2,12 +2,11 @@
 
 use clap::Args;
 use daos::{Capabilities, Client, DaosError, Identity, OpenOptions, Pool, fs::SetAttributes};
-use serde_json::json;
-
-use crate::{
+use daos_program::{
     accounts::{group_id, user_id},
     output::{Answer, Failure},
 };
+use serde_json::json;
 
 /// The new owner of a container. The part that is left out stays.
 #[derive(Clone, Debug, Args)]

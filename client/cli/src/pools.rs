@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use daos::{Capabilities, Client, Folding, TargetId, TargetSpace, TargetState, Tiers};
-use daos_types::show_size;
-use serde_json::json;
-
-use crate::{
+use daos_program::{
     output::{Answer, Failure, table},
     system::printed,
 };
+use daos_types::show_size;
+use serde_json::json;
 
 /// From here on a pool counts as nearly full.
 const FULL_PERCENT: u64 = 90;

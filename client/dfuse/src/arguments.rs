@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Parser;
 use daos::Epoch;
-use daos_cli::{durations::seconds_within, output::Failure, system::SystemArguments};
+use daos_program::{durations::seconds_within, output::Failure, system::SystemArguments};
 
 /// Mount the files of a DAOS container.
 #[derive(Debug, Parser)]

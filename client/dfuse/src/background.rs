@@ -9,7 +9,7 @@ use std::{
     process::{Command, ExitCode, Stdio},
 };
 
-use daos_cli::output::Failure;
+use daos_program::output::Failure;
 
 /// In the environment of the program that stays.
 const MARK: &str = "DFUSE_IN_BACKGROUND";

@@ -8,7 +8,7 @@
 use std::fs;
 
 use daos::{Container, DaosError, writers::others_can_write};
-use daos_cli::{accounts::residents_of, output::Failure};
+use daos_program::{accounts::residents_of, output::Failure};
 
 use crate::{arguments::Mount, errors::EPERM};
 

@@ -11,7 +11,7 @@ const PRIORITY: u8 = 3 * 8 + 4;
 
 /// Never waits: a log that is absent or full loses the message.
 pub fn warn(message: &str) {
-    daos_cli::output::warn(message);
+    daos_program::output::warn(message);
     if background::is_inside() {
         let text: String = message
             .trim_start_matches("dfuse: ")

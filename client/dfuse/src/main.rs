@@ -49,7 +49,7 @@ mod xattrs;
 
 use std::process::ExitCode;
 
-use daos_cli::output::parse;
+use daos_program::output::parse;
 
 use crate::{arguments::Dfuse, log::warn};
 

@@ -6,7 +6,7 @@ use daos::fs::{
     Kind, NewEntry,
     accounting::{Account, Exceeded, Resource},
 };
-use daos_cli::usage::{self, QUOTA_XATTR, SIZE_XATTRS};
+use daos_program::usage::{self, QUOTA_XATTR, SIZE_XATTRS};
 use daos_xstream::Time;
 
 use crate::{

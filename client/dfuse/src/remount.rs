@@ -2,7 +2,7 @@
 
 use std::{fs::File, process::ExitCode};
 
-use daos_cli::output::Failure;
+use daos_program::output::Failure;
 use serde_json::Value;
 
 use crate::{arguments::Mount, fuse::mounting, xattrs::STATE};

@@ -15,7 +15,7 @@ use std::{
 };
 
 use daos::{Client, FabricChoice, System};
-use daos_cli::output::Failure;
+use daos_program::output::Failure;
 use daos_xstream::{Class, Clock, Env, Spawn, join_all, spawn_joined, timeout};
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGTERM},

@@ -13,7 +13,7 @@ use daos::{
         mount::{self, MountOptions},
     },
 };
-use daos_cli::{
+use daos_program::{
     moments::{epoch_at, epoch_of},
     output::Failure,
 };

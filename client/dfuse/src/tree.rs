@@ -7,7 +7,7 @@ use std::{
 };
 
 use daos::{Client, ClientEnv, fs::mount::Seen};
-use daos_cli::output::Failure;
+use daos_program::output::Failure;
 use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time, sync::Semaphore, timeout};
 use serde_json::json;
 

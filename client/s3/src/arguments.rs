@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::{Parser, value_parser};
-use daos_cli::system::SystemArguments;
+use daos_program::system::SystemArguments;
 
 const EXAMPLE: &str = "Example:
   daos container set-prop tank data --properties s3:on

@@ -33,7 +33,7 @@ use std::{
     time::Duration,
 };
 
-use daos_cli::output::{Failure, finish, parse};
+use daos_program::output::{Failure, finish, parse};
 use daos_xstream::rpc::Status;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -50,7 +50,7 @@ use crate::{
 };
 
 fn warn(message: &str) {
-    daos_cli::output::warn(&format!("daos_s3: {message}"));
+    daos_program::output::warn(&format!("daos_s3: {message}"));
 }
 
 fn failed<E: Display>(what: impl Display) -> impl FnOnce(E) -> Failure {

@@ -4,6 +4,7 @@ use std::{path::PathBuf, str::FromStr};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use daos_program::system::SystemArguments;
 
 use daos::{History, Label, class::class_by_name};
 use daos_types::{ObjectClass, ObjectId, Threshold, parse_size};
@@ -12,7 +13,7 @@ use super::{
     past::{ContainerPast, FilePast},
     scan::{Du, Find},
 };
-use crate::{access::AclCommand, system::SystemArguments};
+use crate::access::AclCommand;
 
 /// Work with DAOS pools, containers, objects and files.
 #[derive(Debug, Parser)]
@@ -151,7 +152,7 @@ impl FromStr for Property {
         let (name, value) =
             text.split_once(':').ok_or_else(|| format!("{text:?}: write NAME:VALUE, such as history:1h"))?;
         match name {
-            "history" => crate::durations::history(value).map(Self::History),
+            "history" => daos_program::durations::history(value).map(Self::History),
             "label" => value.parse().map(Self::Label).map_err(|error| format!("{error}")),
             "quota" if value == "none" => Ok(Self::Quota(0)),
             "quota" => match daos_types::parse_size(value) {
@@ -310,7 +311,7 @@ pub enum ContainerCommand {
         #[command(flatten)]
         container: ContainerPath,
         /// From one snapshot to the next, such as 10m, 1h or 1d.
-        #[arg(long, value_name = "TIME", conflicts_with = "off", value_parser = crate::durations::history)]
+        #[arg(long, value_name = "TIME", conflicts_with = "off", value_parser = daos_program::durations::history)]
         every: Option<History>,
         /// So many stay.
         #[arg(long, value_name = "COUNT", default_value_t = 24, requires = "every")]
@@ -486,7 +487,7 @@ pub struct Verify {
     /// A folder or file in the container [default: all of it].
     pub path: Option<String>,
     /// How long a target may be silent. After that, all its files are listed as unavailable without a wait.
-    #[arg(long, default_value_t = 15, value_name = "SECONDS", value_parser = crate::durations::seconds_within(1..=3600))]
+    #[arg(long, default_value_t = 15, value_name = "SECONDS", value_parser = daos_program::durations::seconds_within(1..=3600))]
     pub timeout: u64,
     /// How many reads are under way at a time.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]

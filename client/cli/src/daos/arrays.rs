@@ -9,6 +9,7 @@ use std::{
 };
 
 use daos::{Array, At, Client, Container, DaosError, Epoch, ObjectId, ObjectType};
+use daos_program::output::{Answer, Failure, print_value};
 use serde_json::json;
 
 use super::{
@@ -16,10 +17,7 @@ use super::{
     epochs::{self, Change},
     objects::{at_path, check_json_length, end_value, object_id, value_answer},
 };
-use crate::{
-    input::{ARRAY_STREAM, Input},
-    output::{Answer, Failure, print_value},
-};
+use crate::input::{ARRAY_STREAM, Input};
 
 /// Bytes that one request moves.
 const PIECE_BYTES: usize = 1 << 20;

@@ -1,11 +1,11 @@
 //! Attributes of pools and containers: names and values that users choose.
 
 use daos::{Capabilities, Client, DaosError, OpenOptions};
+use daos_program::output::{Answer, Failure, table};
 use daos_xstream::rpc::Status;
 use serde_json::json;
 
 use super::{Opened, arguments::ContainerPath};
-use crate::output::{Answer, Failure, table};
 
 /// What is done with attributes.
 pub enum Work {

@@ -5,6 +5,11 @@ use daos::{
     FormatOptions, History, OpenOptions, PropertiesSet, Schedule, SnapshotEntry,
     class::{self, Redundancy, Schema},
 };
+use daos_program::{
+    moments::{epoch_of, utc},
+    output::{Answer, Failure, table},
+    system::printed,
+};
 use daos_types::show_size;
 use daos_xstream::rpc::Status;
 use serde_json::json;
@@ -15,13 +20,7 @@ use super::{
     attributes::{self, Work},
     past,
 };
-use crate::{
-    access,
-    moments::{epoch_of, utc},
-    output::{Answer, Failure, table},
-    owner,
-    system::printed,
-};
+use crate::{access, owner};
 
 /// Enough to read properties. Permission `r` includes it.
 const GET_PROPERTIES: OpenOptions =

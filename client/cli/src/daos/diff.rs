@@ -7,14 +7,14 @@ use daos::{
     fs::{FileType, Inode, Visited},
     history::{ChangeKind, Hints},
 };
+use daos_program::{
+    moments::epoch_of,
+    output::{Answer, Failure, lines},
+};
 use daos_xstream::{both, join_all, rpc::Status};
 use serde_json::json;
 
 use super::files::{FileSystem, PAGE_ENTRIES, Remote, failure};
-use crate::{
-    moments::epoch_of,
-    output::{Answer, Failure, lines},
-};
 
 /// Entries of a folder by name.
 type Entries = BTreeMap<Vec<u8>, Inode>;

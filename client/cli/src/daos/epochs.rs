@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use daos::{At, Client, Container, DaosError, Epoch, OpenOptions};
+use daos_program::output::{Answer, Failure};
 use daos_xstream::rpc::Status;
 use serde_json::json;
 
 use super::{Opened, arguments::ContainerPath};
-use crate::output::{Answer, Failure};
 
 /// One change of one object.
 pub trait Change {

@@ -8,15 +8,15 @@ use daos::{
     fs::{Entry, FileType, Inode},
     mounter,
 };
+use daos_program::{
+    moments::utc,
+    output::{Answer, Failure, lines, table},
+};
 use daos_types::text::escape_bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::{Opened, arguments::FilesystemCommand, diff, options, past, scan, streams, tree};
-use crate::{
-    moments::utc,
-    output::{Answer, Failure, lines, table},
-};
 
 /// Entries that one request lists.
 pub(super) const PAGE_ENTRIES: u32 = 256;

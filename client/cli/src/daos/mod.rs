@@ -21,16 +21,14 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use daos::{Capabilities, Client, Container, OpenOptions, Pool};
+use daos_program::output::{Answer, Failure, finish, parse};
 
 use self::{
     arguments::{Command, ContainerCommand, ContainerPath, Daos, FilesystemCommand, PoolCommand},
     attributes::Work,
     past::ContainerPast,
 };
-use crate::{
-    output::{Answer, Failure, completion, finish, parse},
-    pools,
-};
+use crate::{completion::completion, pools};
 
 /// The program.
 pub fn main() -> ExitCode {

@@ -6,6 +6,7 @@ use daos::{
     Anchor, At, Client, ClientEnv, Container, DaosError, Epoch, Fetched, ObjectId, ObjectList, ObjectType,
     Objects, OpenOptions, ParseError, class,
 };
+use daos_program::output::{Answer, Failure, lines, print, print_value, table};
 use daos_types::show_size;
 use serde_json::json;
 
@@ -14,10 +15,7 @@ use super::{
     arguments::{KvCommand, NewObject, ObjectCommand, ObjectPath},
     epochs::{self, Change},
 };
-use crate::{
-    input::{Input, VALUE},
-    output::{Answer, Failure, lines, print, print_value, table},
-};
+use crate::input::{Input, VALUE};
 
 /// Entries that one request lists.
 const PAGE_ENTRIES: u32 = 512;

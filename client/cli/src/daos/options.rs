@@ -8,6 +8,7 @@ use daos::{
     fs::{Attributes, FileOptions, FileType, SetAttributes},
     mounter::{mount_at, mounter_of},
 };
+use daos_program::output::{Answer, Failure};
 use daos_types::show_size;
 use rustix::fs::{CWD, Mode, OFlags};
 use serde_json::json;
@@ -16,7 +17,6 @@ use super::{
     files::{FileSystem, Remote, failure},
     tree::own_attributes,
 };
-use crate::output::{Answer, Failure};
 
 pub async fn get(client: &Client, place: &Remote) -> Result<Answer, Failure> {
     let found = async |fs: &FileSystem| {

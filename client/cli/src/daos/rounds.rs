@@ -5,9 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use daos_program::output::{Answer, Failure, print, print_json_line, warn};
 use daos_xstream::rpc::Status;
-
-use crate::output::{Answer, Failure, print, print_json_line, warn};
 
 /// The pause after a failure doubles from the first to the second, and is never longer than `--every`.
 const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];

@@ -10,6 +10,7 @@ use std::{
 };
 
 use daos::{Client, ClientEnv, FsError, IoBuffer, Objects};
+use daos_program::output::{Answer, Failure, print};
 use daos_xstream::{Clock, Env};
 use serde_json::json;
 
@@ -18,7 +19,6 @@ use super::{
     objects::{at_path, check_json_length, value_answer},
     tree::own_attributes,
 };
-use crate::output::{Answer, Failure, print};
 
 /// Bytes that one request moves.
 const PIECE_BYTES: usize = 1 << 20;

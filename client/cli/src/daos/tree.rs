@@ -4,10 +4,10 @@ use daos::{
     Client, FsError,
     fs::{Attributes, FileType},
 };
+use daos_program::output::{Answer, Failure};
 use serde_json::json;
 
 use super::files::{FileSystem, Remote, failure};
-use crate::output::{Answer, Failure};
 
 /// Attributes of what this user makes.
 pub fn own_attributes(permissions: u32) -> Attributes {

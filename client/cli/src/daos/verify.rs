@@ -7,16 +7,16 @@ use daos::{
     fs::FileType,
     verify::{self, Cause, Progress, Report, Unreadable},
 };
+use daos_program::{
+    output::{Answer, Failure},
+    system::SystemArguments,
+};
 use daos_types::{show_size, text::escape_bytes};
 use serde_json::json;
 
 use super::{
     arguments::Verify,
     files::{Remote, progress_bar},
-};
-use crate::{
-    output::{Answer, Failure},
-    system::SystemArguments,
 };
 
 /// Reads a tree. Also says whether all of it can be read.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
+use daos_program::system::SystemArguments;
 
 use daos::{PoolProperty, PoolSize, SystemProperty};
 use daos_types::parse_size;
@@ -13,7 +14,7 @@ use super::{
     pool_properties::{self, Setting},
     support::CollectLog,
 };
-use crate::{access::AclCommand, owner::NewOwner, quotas::SetQuota, system::SystemArguments};
+use crate::{access::AclCommand, owner::NewOwner, quotas::SetQuota};
 
 mod hardware;
 

@@ -18,14 +18,14 @@ use std::{
 };
 
 use daos::{Client, FabricChoice, Finding, MemberEntry, MemberState, System};
+use daos_program::{
+    output::{Answer, Failure},
+    system::SystemArguments,
+};
 use daos_xstream::{Clock, Env, Time, both, rpc::Status, timeout};
 use serde_json::json;
 
 use super::{drives, health};
-use crate::{
-    output::{Answer, Failure},
-    system::SystemArguments,
-};
 
 /// The time of the whole check. The rest of the promised 15 s is for the start and the end of the program.
 const TIME_MAX: Duration = Duration::from_secs(12);

@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use daos::{Client, DriveEntry, DriveOperations, DriveRemoval, DriveState, MemberEntry, MemberState};
+use daos_program::{
+    output::{Answer, Failure, show_latency, table},
+    system::TIMEOUT,
+};
 use daos_types::{show_size, text::escape};
 use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
 use serde::Serialize;
@@ -10,10 +14,6 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::{arguments::NewDrives, check::rules};
-use crate::{
-    output::{Answer, Failure, show_latency, table},
-    system::TIMEOUT,
-};
 
 /// How long an engine may take to list its drives.
 const PATIENCE: Duration = Duration::from_secs(4);

@@ -3,6 +3,10 @@
 use std::{path::Path, process::Command, time::Duration};
 
 use daos::{Client, FabricChoice, System};
+use daos_program::{
+    output::{Answer, Failure, lines},
+    system::{SystemArguments, TIMEOUT},
+};
 use daos_xstream::{
     Address, Clock, Env,
     rpc::{
@@ -11,11 +15,6 @@ use daos_xstream::{
     },
 };
 use serde_json::json;
-
-use crate::{
-    output::{Answer, Failure, lines},
-    system::{SystemArguments, TIMEOUT},
-};
 
 /// How long an engine may take to format drives.
 pub const FORMAT_TIMEOUT: Duration = Duration::from_secs(600);

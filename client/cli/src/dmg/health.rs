@@ -6,12 +6,12 @@ use daos::{
     CellState, Client, FaultDomains, MemberEntry, MemberState, PoolEntry, PoolHealth, PoolProperties,
     Tolerance, VpoolEntry, VpoolState,
 };
+use daos_program::output::{Failure, table};
 use daos_types::show_size;
 use daos_xstream::rpc::Status;
 use serde_json::{Value, json};
 
 use super::{rebuild, vpools};
-use crate::output::{Failure, table};
 
 /// Nobody plans for more failures.
 pub const REPAIRS_MAX: usize = 5;

@@ -15,6 +15,7 @@ use std::{
 };
 
 use clap::Args;
+use daos_program::output::{Answer, Failure, lines};
 use daos_types::parse_size;
 use serde_json::json;
 
@@ -22,7 +23,6 @@ use self::{
     dialogue::Dialogue,
     plan::{Engine, Plan},
 };
-use crate::output::{Answer, Failure, lines};
 
 const GIB: u64 = 1 << 30;
 /// The smallest share of the disk with which a target works.

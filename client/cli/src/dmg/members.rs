@@ -3,6 +3,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use daos::{Client, CopyEntry, DaosError, MemberEntry, MemberState, Members, ReplicaState, VpoolState};
+use daos_program::{
+    moments::utc,
+    output::{Answer, Failure, table},
+    system::TIMEOUT,
+};
 use daos_xstream::{
     Clock, Env, join_all,
     rpc::{
@@ -17,11 +22,6 @@ use super::{
     arguments::{Ranks, SystemCommand},
     health::{self, RedundantPool},
     properties, rebuild, stop,
-};
-use crate::{
-    moments::utc,
-    output::{Answer, Failure, table},
-    system::TIMEOUT,
 };
 
 /// What the engine has of the metadata that has the services.

@@ -24,6 +24,10 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::CommandFactory;
 use daos::{Client, MemberState, PoolSize, PoolSpec, Redundancy};
+use daos_program::{
+    output::{Answer, Failure, finish, parse},
+    system::TIMEOUT,
+};
 use daos_types::show_size;
 use daos_xstream::{
     Clock, Env,
@@ -38,12 +42,7 @@ use self::{
     },
     health::RedundantPool,
 };
-use crate::{
-    access,
-    output::{Answer, Failure, completion, finish, parse},
-    owner, pools,
-    system::TIMEOUT,
-};
+use crate::{access, completion::completion, owner, pools};
 
 /// How long connections may take to close that are being closed.
 const CLOSING: Duration = Duration::from_secs(2);
@@ -57,7 +56,7 @@ pub fn main() -> ExitCode {
     if let Command::Completion { shell } = arguments.command {
         return finish("dmg", false, Ok(completion(shell, &mut Dmg::command(), "dmg")));
     }
-    daos::set_warning_handler(|text| crate::output::warn(&format!("dmg: {text}")));
+    daos::set_warning_handler(|text| daos_program::output::warn(&format!("dmg: {text}")));
     let json = arguments.system.json;
     let outcome = match arguments.command {
         // These work without an engine, too.

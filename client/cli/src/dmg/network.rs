@@ -1,6 +1,7 @@
 //! `dmg network test`: whether data gets from every engine to every other, unchanged.
 
 use daos::{Client, Drain, LinkFigures, MemberState};
+use daos_program::output::{Answer, Failure, show_latency, table};
 use daos_types::show_size;
 use daos_xstream::rpc::Status;
 use indicatif::ProgressBar;
@@ -8,7 +9,6 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::drives::engines;
-use crate::output::{Answer, Failure, show_latency, table};
 
 /// The outcome from one engine to another.
 #[derive(Serialize)]

@@ -1,8 +1,7 @@
 //! `dmg pool get-prop` and `set-prop`, and the `--properties` of a new pool.
 
 use daos::{Client, PoolProperties, PoolProperty, Redundancy};
-
-use crate::output::{Answer, Failure, table};
+use daos_program::output::{Answer, Failure, table};
 
 /// A property with its value, as `NAME:VALUE` gives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,8 @@
 //! `dmg system get-prop` and `set-prop`.
 
 use daos::{Client, History, SystemProperty};
+use daos_program::output::{Answer, Failure, table};
 use daos_types::{parse_size, show_size};
-
-use crate::output::{Answer, Failure, table};
 
 /// Parses `NAME:VALUE`, as people type it.
 pub fn parse(text: &str) -> Result<SystemProperty, String> {
@@ -22,7 +21,7 @@ pub fn parse(text: &str) -> Result<SystemProperty, String> {
             ));
         }
     };
-    match crate::durations::seconds(&value) {
+    match daos_program::durations::seconds(&value) {
         _ if value == "default" => Ok(property(None)),
         Some(seconds @ 1..) => Ok(property(Some(seconds))),
         _ => Err(format!("write a time with its unit, from {range}, or default")),

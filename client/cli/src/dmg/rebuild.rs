@@ -3,6 +3,7 @@
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use daos::{CellState, Client, Drain, MemberEntry, MemberState, Rebuild, VpoolState};
+use daos_program::output::{Answer, Failure, warn};
 use daos_xstream::{Clock, Env, rpc::Status};
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -11,7 +12,6 @@ use super::{
     arguments::{Draining, Moving, RebuildCommand},
     health::{self, REPAIRS_MAX, RedundantPool},
 };
-use crate::output::{Answer, Failure, warn};
 
 /// Between two looks at work that somebody waits for. Engines ask for their duties more often.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);

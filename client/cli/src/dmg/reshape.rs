@@ -3,13 +3,13 @@
 use std::{io::Write, time::Duration};
 
 use daos::{Client, DriveEntry, DriveRemoval};
+use daos_program::output::{Answer, Failure};
 use daos_types::{show_size, text::escape};
 use daos_xstream::{Clock, Env, rpc::Status, timeout};
 use serde_json::json;
 use uuid::Uuid;
 
 use super::drives::named_engine;
-use crate::output::{Answer, Failure};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use daos_machine::{Contents, Drive, DriveKind, Interface};
+use daos_program::output::{Answer, Failure, table};
 use daos_types::{show_size, text::escape};
 use serde_json::json;
-
-use crate::output::{Answer, Failure, table};
 
 fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())

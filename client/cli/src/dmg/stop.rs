@@ -3,6 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use daos::{Client, FabricChoice, MemberEntry, MemberState, System, VpoolEntry};
+use daos_program::{
+    output::{Answer, Failure},
+    system::{SystemArguments, TIMEOUT},
+};
 use daos_xstream::{
     Clock, Env,
     rpc::{Status, system},
@@ -10,10 +14,6 @@ use daos_xstream::{
 use serde_json::json;
 
 use super::{arguments::Stop, health::RedundantPool, members::ask_all};
-use crate::{
-    output::{Answer, Failure},
-    system::{SystemArguments, TIMEOUT},
-};
 
 /// Between two looks at the engines.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

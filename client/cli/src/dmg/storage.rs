@@ -1,11 +1,11 @@
 //! `dmg storage query usage`: how full targets and drives are.
 
 use daos::{Client, MemberState, TargetCache, TargetSpace};
+use daos_program::output::{Answer, Failure, table};
 use daos_types::show_size;
 use serde_json::json;
 
 use super::drives::Inventory;
-use crate::output::{Answer, Failure, table};
 
 /// Space and page cache of each target, and space of each drive.
 pub async fn usage(client: &Client) -> Result<Answer, Failure> {

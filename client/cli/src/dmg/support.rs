@@ -9,16 +9,16 @@ use std::{
 };
 
 use clap::Args;
+use daos_program::{
+    moments::utc,
+    output::{Answer, Failure},
+    system::SystemArguments,
+};
 use daos_types::input::Limit;
 use daos_xstream::{Clock, Env, timeout};
 use serde_json::json;
 
 use super::{arguments, run, telemetry};
-use crate::{
-    moments::utc,
-    output::{Answer, Failure},
-    system::SystemArguments,
-};
 
 /// Lines of the journal that go with a report.
 const JOURNAL_LINES: &str = "100000";

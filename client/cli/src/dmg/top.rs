@@ -1,13 +1,12 @@
 //! `dmg system top`: the busiest users and containers.
 
 use daos::{Client, Rates};
-use daos_types::show_size;
-use serde_json::json;
-
-use crate::{
+use daos_program::{
     accounts::names_of,
     output::{Answer, Failure, table},
 };
+use daos_types::show_size;
+use serde_json::json;
 
 pub async fn run(client: &Client) -> Result<Answer, Failure> {
     let top = client.system_top().await?;

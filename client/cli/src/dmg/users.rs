@@ -4,6 +4,12 @@ use daos::{
     Client, Identity,
     s3::{CACHED_FOR, S3Key},
 };
+use daos_program::{
+    accounts::{fields_of, group_id, groups_of, numbers_of},
+    moments::utc,
+    output::{Answer, Failure, table},
+    system::TIMEOUT,
+};
 use daos_xstream::{
     Clock, Env, Groups,
     rpc::{
@@ -14,13 +20,6 @@ use daos_xstream::{
 use serde_json::json;
 
 use super::arguments::UserCommand;
-use crate::{
-    access::{fields_of, numbers_of},
-    accounts::{group_id, groups_of},
-    moments::utc,
-    output::{Answer, Failure, table},
-    system::TIMEOUT,
-};
 
 pub async fn run(client: &Client, command: UserCommand) -> Result<Answer, Failure> {
     match command {

@@ -1,9 +1,8 @@
 //! The table of `dmg pool query --vpools`.
 
 use daos::{CopyProgress, VpoolEntry};
+use daos_program::output::table;
 use daos_types::show_size;
-
-use crate::output::table;
 
 /// One row for each vpool.
 pub fn rows(vpools: &[VpoolEntry]) -> String {

@@ -2,18 +2,18 @@
 //! container from a rollback.
 
 use daos::{OpenOptions, fs::accounting::RoundKind};
+use daos_program::{
+    output::{Answer, Failure},
+    system::SystemArguments,
+};
 use daos_xstream::rpc::Status;
 use serde_json::json;
 
 use super::{arguments::Job, is_remote, with_files};
-use crate::{
-    daos::{
-        files::{Remote, failure, progress_bar},
-        options::place_of,
-        rounds::Rounds,
-    },
-    output::{Answer, Failure},
-    system::SystemArguments,
+use crate::daos::{
+    files::{Remote, failure, progress_bar},
+    options::place_of,
+    rounds::Rounds,
 };
 
 /// Failures that no later round mends.

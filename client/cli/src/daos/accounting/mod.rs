@@ -12,6 +12,13 @@ use daos::{
         accounting::{Account, Limits},
     },
 };
+use daos_program::{
+    accounts::{group_id, user_id},
+    moments::utc,
+    output::{Answer, Failure, table, warn},
+    system::SystemArguments,
+    usage::{self, QUOTA_XATTR, Report, SIZE_XATTRS},
+};
 use daos_types::show_size;
 use rustix::{io::Errno, process};
 use serde_json::json;
@@ -21,13 +28,6 @@ use self::arguments::{SetQuota, ShowQuota, Subject};
 use super::{
     files::{FileSystem, Remote, failure},
     options::place_of,
-};
-use crate::{
-    accounts::{group_id, user_id},
-    moments::utc,
-    output::{Answer, Failure, table, warn},
-    system::SystemArguments,
-    usage::{self, QUOTA_XATTR, Report, SIZE_XATTRS},
 };
 
 /// The longest extended attribute of Linux.

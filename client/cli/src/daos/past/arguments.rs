@@ -171,7 +171,7 @@ pub struct Mirror {
 
 pub fn interval(text: &str) -> Result<Duration, String> {
     const SECONDS_MAX: u64 = 366 * 86_400;
-    match crate::durations::seconds(text) {
+    match daos_program::durations::seconds(text) {
         Some(seconds @ 1..=SECONDS_MAX) => Ok(Duration::from_secs(seconds)),
         _ => Err("write a time from a second to a year, such as 30s, 1m or 6h".to_owned()),
     }

@@ -7,19 +7,19 @@ use daos::{
     fs::FileType,
     history::{ChangeKind, Hints, PathChange},
 };
+use daos_program::{
+    moments::epoch_of,
+    output::{Answer, Failure, print, print_json_line, warn},
+};
 use daos_types::text::escape_bytes;
 use daos_xstream::rpc::Status;
 use serde_json::json;
 
 use super::{arguments::Changes, explained};
-use crate::{
-    daos::{
-        files::{FileSystem, failure, type_name},
-        options::place_of,
-        streams::pause,
-    },
-    moments::epoch_of,
-    output::{Answer, Failure, print, print_json_line, warn},
+use crate::daos::{
+    files::{FileSystem, failure, type_name},
+    options::place_of,
+    streams::pause,
 };
 
 /// Changes in one JSON answer, unless another limit is given.

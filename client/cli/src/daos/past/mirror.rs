@@ -3,14 +3,14 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos::{Client, FabricChoice, OpenOptions, System, history::MirrorOptions};
-use daos_xstream::{Either, Env, Spawn, race, rpc::Status};
-
-use super::{Bar, arguments::Mirror, transfer::received_answer};
-use crate::{
-    daos::{Opened, rounds::Rounds, streams::pause},
+use daos_program::{
     output::{Answer, Failure},
     system::SystemArguments,
 };
+use daos_xstream::{Either, Env, Spawn, race, rpc::Status};
+
+use super::{Bar, arguments::Mirror, transfer::received_answer};
+use crate::daos::{Opened, rounds::Rounds, streams::pause};
 
 /// How long the copy's client is left alone while the source's has nothing to do. That doubles while the copy's has nothing either.
 const LOOK_INTERVAL: [Duration; 2] = [Duration::from_micros(400), Duration::from_millis(5)];

@@ -10,6 +10,10 @@ mod undo;
 use std::time::Duration;
 
 use daos::{Client, Container, DaosError, Epoch, history::Traffic};
+use daos_program::{
+    moments::{epoch_at, utc},
+    output::{Answer, Failure},
+};
 use daos_xstream::{Clock, Env, rpc::Status};
 use indicatif::{HumanBytes, ProgressBar};
 use serde_json::json;
@@ -17,10 +21,6 @@ use serde_json::json;
 use self::arguments::Moment;
 pub use self::arguments::{ContainerPast, FilePast, interval};
 use super::{files::progress_bar, options::place_of};
-use crate::{
-    moments::{epoch_at, utc},
-    output::{Answer, Failure},
-};
 
 pub async fn of_files(client: &Client, command: FilePast, json_wanted: bool) -> Result<Answer, Failure> {
     match command {

@@ -3,13 +3,13 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use daos::{Container, Epoch, SnapshotEntry};
-use daos_xstream::rpc::Status;
-
-use super::{arguments::Moment, shown};
-use crate::{
+use daos_program::{
     moments::epoch_named,
     output::{Failure, warn},
 };
+use daos_xstream::rpc::Status;
+
+use super::{arguments::Moment, shown};
 
 /// After so many milliseconds, "5 minutes ago" no longer means what it meant to an undo that was not finished.
 const RESUMED_WITHIN_MS: u64 = 24 * 3600 * 1000;

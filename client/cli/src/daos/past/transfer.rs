@@ -15,19 +15,19 @@ use daos::{
     Client, Epoch, OpenOptions,
     history::{Frame, Received, StreamError, StreamReader, StreamWriter, Traffic},
 };
+use daos_program::{
+    moments::utc,
+    output::{Answer, Failure, warn},
+};
 use daos_xstream::rpc::Status;
 use serde_json::json;
 
 use super::{Bar, arguments::Send, explained, snapshot_named};
-use crate::{
-    daos::{
-        Opened,
-        arguments::ContainerPath,
-        objects::at_path,
-        streams::{LOOK_INTERVAL, from_thread, pause},
-    },
-    moments::utc,
-    output::{Answer, Failure, warn},
+use crate::daos::{
+    Opened,
+    arguments::ContainerPath,
+    objects::at_path,
+    streams::{LOOK_INTERVAL, from_thread, pause},
 };
 
 /// Frames between the client and the thread: of up to 24 MiB on the way out, and 17 MiB on the way in. Most have 8 MiB, and 1 MiB.

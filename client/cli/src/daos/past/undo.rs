@@ -10,6 +10,10 @@ use daos::{
     copy::{self, Step},
     history::FileVersion,
 };
+use daos_program::{
+    moments::utc,
+    output::{Answer, Failure, print, table},
+};
 use daos_types::text::escape_bytes;
 use daos_xstream::rpc::Status;
 use indicatif::HumanBytes;
@@ -22,15 +26,11 @@ use super::{
     pins::Pins,
     shown,
 };
-use crate::{
-    daos::{
-        Opened,
-        arguments::ContainerPath,
-        files::{self, Remote, type_name},
-        options::place_of,
-    },
-    moments::utc,
-    output::{Answer, Failure, print, table},
+use crate::daos::{
+    Opened,
+    arguments::ContainerPath,
+    files::{self, Remote, type_name},
+    options::place_of,
 };
 
 /// Paths that the JSON answer of a restore lists, of those that are made and of those that are replaced.

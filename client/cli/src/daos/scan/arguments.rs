@@ -5,13 +5,12 @@ use daos::fs::{
     Kind, Timestamp,
     scan::{NamePattern, ScanOptions, TimeField},
 };
-use daos_types::parse_size;
-
-use crate::{
+use daos_program::{
     accounts::{group_id, user_id},
     moments::time_named,
     output::Failure,
 };
+use daos_types::parse_size;
 
 /// Add up the sizes in a tree, by folder, user or group.
 ///

@@ -6,15 +6,15 @@ use daos::{
     Client, OpenOptions,
     fs::scan::{GroupBy, Subject, Usage},
 };
+use daos_program::{
+    accounts::names_of,
+    output::{Answer, Failure, table},
+};
 use daos_types::{show_size, text::escape_bytes};
 use serde_json::json;
 
 use super::{Du, arguments::By, set_path};
-use crate::{
-    accounts::names_of,
-    daos::files::failure,
-    output::{Answer, Failure, table},
-};
+use crate::daos::files::failure;
 
 pub async fn run(client: &Client, du: &Du, json_wanted: bool) -> Result<Answer, Failure> {
     let (by, heading, database, id_key) = match (du.by, du.depth) {

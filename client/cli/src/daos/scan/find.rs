@@ -13,6 +13,10 @@ use daos::{
         scan::{Found, Purged},
     },
 };
+use daos_program::{
+    output::{Answer, Failure, finish, print, warn},
+    system::SystemArguments,
+};
 use daos_types::{
     show_size,
     text::{escape_bytes, escape_json},
@@ -20,11 +24,7 @@ use daos_types::{
 use serde_json::json;
 
 use super::{Find, Scanning, arguments::Type, set_path};
-use crate::{
-    daos::files::{attributes, failure, long_row},
-    output::{Answer, Failure, finish, print, warn},
-    system::SystemArguments,
-};
+use crate::daos::files::{attributes, failure, long_row};
 
 /// Names that are removed before they are listed. After an error, so many may be gone and not listed.
 const PURGED_AT_ONCE: usize = 64;

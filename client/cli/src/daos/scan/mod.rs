@@ -8,6 +8,7 @@ use daos::{
     Client, ClientEnv, OpenOptions,
     fs::scan::{Scan, ScanOptions},
 };
+use daos_program::{moments::epoch_of, output::Failure};
 use indicatif::ProgressBar;
 
 use self::arguments::Tree;
@@ -16,7 +17,6 @@ use super::{
     files::{FileSystem, failure, progress_bar},
     options::{place_of, place_without_links},
 };
-use crate::{moments::epoch_of, output::Failure};
 
 /// What a command has while it scans.
 struct Scanning<'a> {

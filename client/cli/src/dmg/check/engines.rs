@@ -6,6 +6,7 @@ use std::{
 };
 
 use daos::{MemberEntry, MemberState, Vitals};
+use daos_program::output::Failure;
 use daos_xstream::{
     Clock, Env, both, join_all,
     rpc::{
@@ -15,7 +16,7 @@ use daos_xstream::{
 };
 
 use super::{AT_ONCE, Check, line, rules};
-use crate::{dmg::telemetry, output::Failure};
+use crate::dmg::telemetry;
 
 /// How long one engine may be silent.
 const SILENCE_MAX: Duration = Duration::from_secs(6);

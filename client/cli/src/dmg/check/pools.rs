@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use daos::{CellState, Folding, MemberEntry, PoolEntry, TargetId, TargetSpace, VpoolEntry, VpoolState};
+use daos_program::output::Failure;
 use daos_types::show_size;
 use daos_xstream::{both, join_all, rpc::Status};
 
@@ -12,7 +13,6 @@ use crate::{
         health::{self, RedundantPool},
         rebuild,
     },
-    output::Failure,
     pools::fullest,
 };
 

@@ -5,10 +5,10 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
 };
 
+use daos_program::output::Failure;
 use daos_types::{parse_size, text::escape};
 
 use super::{GIB, Init};
-use crate::output::Failure;
 
 #[derive(Clone, Copy)]
 pub struct Dialogue {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use daos_machine::{Contents, Drive, DriveKind, EngineLayout, Machine};
+use daos_program::output::Failure;
 use daos_types::show_size;
 
 use super::{
@@ -10,7 +11,7 @@ use super::{
     folder::formatted,
     plan::{Engine, Plan},
 };
-use crate::{dmg::scan, output::Failure};
+use crate::dmg::scan;
 
 /// The least distance between the first ports of two engines.
 const PORTS_PER_ENGINE: u32 = 100;

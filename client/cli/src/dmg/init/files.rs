@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{access::numbers_of, output::Failure};
+use daos_program::{accounts::numbers_of, output::Failure};
 
 /// The user of the unit in the packages.
 const ENGINE_USER: &str = "daos";

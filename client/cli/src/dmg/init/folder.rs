@@ -3,6 +3,7 @@
 use std::{fs, io, os::unix::fs::OpenOptionsExt, path::Path};
 
 use daos_machine::{PROVIDER_USUAL, targets_for};
+use daos_program::output::Failure;
 use daos_types::{input::Limit, show_size};
 use rustix::fs::{OFlags, statvfs};
 
@@ -10,7 +11,6 @@ use super::{
     Dialogue, GIB, Init, TARGET_BYTES_MIN,
     plan::{Engine, Plan},
 };
-use crate::output::Failure;
 
 pub fn plan(init: &Init, dialogue: Dialogue) -> Result<Plan, Failure> {
     let storage = dialogue.ask("Folder on the disk for the data", init.folder().display().to_string())?;

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path, process::Command};
 
-use crate::{
-    access::{fields_of, numbers_of},
-    output::Failure,
-};
+use crate::output::Failure;
 
 /// The ID of `1000`, `alice` or `alice@`. A number needs no account on this machine.
 pub fn user_id(name: &str) -> Result<u32, Failure> {
@@ -59,4 +56,17 @@ pub fn groups_of(user: &str) -> Result<Vec<u32>, Failure> {
     daos::mounter::groups_of(user).ok_or_else(|| {
         Failure::new(22, format!("`id -G` cannot list the groups of {user:?}; name them with --groups"))
     })
+}
+
+/// What the system knows of a user (`passwd`: his number, then that of his group) or a group. Its own tool knows those, too, that no
+/// file lists.
+pub fn numbers_of(database: &str, name: &str) -> impl Iterator<Item = Option<u32>> + use<> {
+    fields_of(database, name).into_iter().skip(2).map(|field| field.parse().ok())
+}
+
+/// What a database of the system says of somebody, by name or number; the first field is his name.
+pub fn fields_of(database: &str, name: &str) -> Vec<String> {
+    let found = Command::new("getent").args([database, name]).output();
+    let line = found.map(|found| String::from_utf8_lossy(&found.stdout).into_owned()).unwrap_or_default();
+    line.trim().split(':').map(str::to_owned).collect()
 }

@@ -224,13 +224,6 @@ pub fn finish(program: &str, json: bool, outcome: Result<Answer, Failure>) -> Ex
     ExitCode::FAILURE
 }
 
-/// What completes the program's commands in a shell. Not written to standard output directly, where a failure would be a panic.
-pub fn completion(shell: clap_complete::Shell, command: &mut clap::Command, program: &str) -> Answer {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, command, program, &mut script);
-    Answer::new(serde_json::Value::Null, String::from_utf8_lossy(&script))
-}
-
 /// Puts each name on a line of its own.
 pub fn lines(names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
     names.into_iter().map(|name| escape_bytes(name.as_ref())).collect::<Vec<_>>().join("\n")
