@@ -26,7 +26,7 @@ def await_fit(system):
 
 def test_each_alert_has_a_rule():
     alerts = re.findall(r"alert: (\w+)", (REPOSITORY / "engine/package/alerts.yml").read_text())
-    assert set(alerts) == set(re.findall(r"`(Daos\w+)`", (REPOSITORY / "docs/dev/check.md").read_text()))
+    assert set(alerts) == set(re.findall(r"`(Daos\w+)`", (REPOSITORY / "docs/failures.md").read_text()))
 
 
 @pytest.mark.slow

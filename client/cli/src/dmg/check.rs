@@ -1,4 +1,4 @@
-//! `dmg system check`: whether anything needs an operator. `docs/dev/check.md` has the rules.
+//! `dmg system check`: whether anything needs an operator. `docs/failures.md` has the rules.
 //!
 //! # Invariants
 //!
