@@ -188,7 +188,7 @@ impl<E: Env> Audit<E> {
 impl<E: Env> Audited<E> {
     /// Logs a change. The request must be served right after this, with no suspension in between.
     pub async fn begin(&mut self, service: &PoolService<E>, ask: &Ask<E>) -> Result<(), Refusal> {
-        if !self.audit.log.exists() && service.has_feature_level(2) == Ok(true) {
+        if !self.audit.log.exists() && service.leadership.has_feature_level(2) == Ok(true) {
             self.audit.start(true);
         }
         let Some(kind) = requests::kind(self.module, ask) else { return Ok(()) };
@@ -209,7 +209,8 @@ impl<E: Env> Audited<E> {
             self.audit.until_written(number).await;
         }
         if self.module == module::MANAGEMENT {
-            ask.is_known.set(service.system_outcome(ask.request()).is_ok_and(|outcome| outcome.is_some()));
+            ask.is_known
+                .set(service.admission.system_outcome(ask.request()).is_ok_and(|outcome| outcome.is_some()));
         }
         // Labels may have changed during the wait, and the change may remove them.
         self.change = Some((kind, Box::new(Record { begun, ..self.describe(service, ask) })));
@@ -222,7 +223,7 @@ impl<E: Env> Audited<E> {
         let module = self.module;
         let is_first_try = || {
             (module, ask.procedure) == (module::POOL, pool::CONNECT)
-                && service.is_first_try_of_reader(ask) == Ok(true)
+                && service.handles.is_first_try_of_reader(ask) == Ok(true)
         };
         let (kind, mut record) = match self.change.take() {
             Some((Kind::Routine, record)) if is_denied => (Kind::Denial, *record),

@@ -403,7 +403,7 @@ impl<E: Env> Line<'_, E> {
 
     /// Names the pool, the container and the user of a handle.
     fn handle(&mut self, handle: Uuid) {
-        let found = self.service.pools.borrow().values().find_map(|pool| {
+        let found = self.service.pools.served().values().find_map(|pool| {
             let tables = pool.tables.borrow();
             let container = tables.container_of.get(&handle).copied();
             let open = container.and_then(|uuid| tables.containers.get(&uuid)?.handles.get(&handle));
@@ -420,7 +420,7 @@ impl<E: Env> Line<'_, E> {
     }
 
     fn pool(&mut self, name: &Name) {
-        let found = self.service.pool_named(name).ok();
+        let found = self.service.pools.named(name).ok();
         let found = found.map(|pool| (pool.uuid, pool.tables.borrow().record.label.clone()));
         (self.record.pool, self.record.pool_label) = names(found, name);
     }
@@ -438,7 +438,7 @@ impl<E: Env> Line<'_, E> {
     }
 
     fn in_pool<T>(&self, read: impl FnOnce(&Tables) -> Option<T>) -> Option<T> {
-        read(&self.service.pools.borrow().get(&self.record.pool?)?.tables.borrow())
+        read(&self.service.pools.served().get(&self.record.pool?)?.tables.borrow())
     }
 }
 

@@ -31,7 +31,7 @@ impl<E: Env> PoolService<E> {
         there: &Targets<E>,
         is_clean: bool,
     ) -> Result<(), Refusal> {
-        self.take_up_closes(pool, there).await?;
+        self.handles.take_up_closes(pool, there).await?;
         // What was acknowledged from memory may be gone there.
         if !is_clean && !self.env.planted(Bug::ForgottenRestart) {
             let containers = &mut pool.tables.borrow_mut().containers;
@@ -44,22 +44,22 @@ impl<E: Env> PoolService<E> {
     /// Returns when it is later than an epoch that an engine has on its media.
     pub async fn go_beyond(&self, newest: Epoch) {
         let clock = self.env.clock();
-        self.clock_log.borrow_mut().note_served(newest);
-        if newest.0 > self.epoch_now().0 + AHEAD_MAX_MS {
+        self.time.clock_log.borrow_mut().note_served(newest);
+        if newest.0 > self.time.epoch_now().0 + AHEAD_MAX_MS {
             tracing::warn!(%newest, "an engine holds epochs of the future; time goes on from there");
-            self.ahead.set(ahead_for(clock.now(), 0, newest).max(self.ahead.get()));
+            self.time.ahead.set(ahead_for(clock.now(), 0, newest).max(self.time.ahead.get()));
         }
-        while self.epoch_now() <= newest {
+        while self.time.epoch_now() <= newest {
             clock.sleep_until(clock.now() + CLOCK_ERROR).await;
         }
     }
 
     /// Serves a pool that could not be opened before.
     pub fn add_late(&self, pool: Rc<PoolState<E>>) {
-        self.broken.borrow_mut().remove(&pool.uuid);
-        self.add_pool(pool);
-        self.take_up_what_waits();
-        self.rescheduled.notify_one();
+        self.pools.broken.borrow_mut().remove(&pool.uuid);
+        self.pools.add(pool);
+        self.containers.take_up_what_waits();
+        self.time.rescheduled.notify_one();
     }
 
     /// Lets go of a pool that could not be opened as a whole, or whose destruction has failed.

@@ -12,15 +12,15 @@ use daos_dsm::{
     access::Capabilities,
     pool_map::{PoolMap, TargetId},
     rpc::{
-        control::ContainerSpace,
+        control::{ContainerSpace, TargetSpace},
         space::{EXACT_VPOOLS_MAX, FULLEST_MAX, LevelSpace, PART_WHOLE, PoolSpace, SpaceRequest},
-        target::Space,
+        target::{Order, Space},
     },
 };
 use daos_xstream::{Clock, Env, Time, sync::Semaphore};
 use uuid::Uuid;
 
-use super::{Ask, PoolService, state::PoolState};
+use super::{Ask, admission::Admission, leadership::Leadership, pools::Pools, state::PoolState};
 use crate::refusal::Refusal;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -136,9 +136,31 @@ fn summary(map: &PoolMap, is_one_space: bool, vpools: &[(TargetId, Space)]) -> P
     PoolSpace { levels: levels.into_iter().map(of_level).collect(), fullest, ranges }
 }
 
-impl<E: Env> PoolService<E> {
+/// Asks the vpools about space.
+pub struct Surveyor<E: Env> {
+    env: E,
+    leadership: Rc<Leadership<E>>,
+    pools: Rc<Pools<E>>,
+    admission: Rc<Admission<E>>,
+}
+
+impl<E: Env> Surveyor<E> {
+    pub fn new(
+        env: &E,
+        leadership: &Rc<Leadership<E>>,
+        pools: &Rc<Pools<E>>,
+        admission: &Rc<Admission<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            leadership: leadership.clone(),
+            pools: pools.clone(),
+            admission: admission.clone(),
+        })
+    }
+
     /// The space of each vpool, from a round that began less than `age` ago.
-    pub(super) async fn survey(&self, pool: &PoolState<E>, age: Duration) -> Result<Rc<Survey>, Refusal> {
+    async fn survey(&self, pool: &PoolState<E>, age: Duration) -> Result<Rc<Survey>, Refusal> {
         let round = async {
             let vpools = pool.targets().space(pool.uuid).await?;
             let tables = pool.tables.borrow();
@@ -148,18 +170,44 @@ impl<E: Env> PoolService<E> {
     }
 
     /// Answers [`SPACE`](daos_dsm::rpc::pool::SPACE).
-    pub(super) async fn space_summary(&self, ask: &Ask<E>) -> Result<PoolSpace, Refusal> {
+    pub async fn space_summary(&self, ask: &Ask<E>) -> Result<PoolSpace, Refusal> {
         let SpaceRequest { age_ms_max } = ask.body()?;
-        let pool = self.pool_of(ask.handle, &ask.responder)?;
+        let pool = self.pools.pool_of(ask.handle, &ask.responder)?;
         pool.tables.borrow().pool_handle(ask.handle, Capabilities::READ)?;
         let age = Duration::from_millis(age_ms_max.into()).min(AGE_MAX);
         Ok(self.survey(&pool, age).await?.summary.clone())
     }
 
     /// What all vpools hold of a container.
-    pub(super) async fn held(&self, pool: &PoolState<E>, container: Uuid) -> Result<ContainerSpace, Refusal> {
+    pub async fn held(&self, pool: &PoolState<E>, container: Uuid) -> Result<ContainerSpace, Refusal> {
         let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
         let round = async { pool.targets_for(container).held(pool.uuid, container).await };
         sharing.counts.shared((&self.env, pool), Duration::ZERO, round).await
+    }
+
+    /// Space of a pool on every target.
+    pub async fn space(&self, pool: &PoolState<E>) -> Result<Vec<TargetSpace>, Refusal> {
+        let survey = Box::pin(self.survey(pool, Duration::ZERO)).await?;
+        let spaces = survey.vpools.iter().map(|(target, space)| TargetSpace {
+            rank: target.rank,
+            index: target.index,
+            scm_bytes: space.scm.0,
+            scm_bytes_free: space.scm.1,
+            block_bytes: space.block.0,
+            block_bytes_free: space.block.1,
+            history_bytes: space.history,
+        });
+        Ok(spaces.collect())
+    }
+
+    /// Has the targets count a container again.
+    pub async fn recount(&self, ask: &Ask<E>) -> Result<ContainerSpace, Refusal> {
+        let (pool, container) = self.pools.open_container(ask, Capabilities::WRITE)?;
+        let order = match self.leadership.has_feature_level(2)? {
+            true => Order::Recount { pool: pool.uuid, container },
+            false => Order::ContainerSpace { pool: pool.uuid, container },
+        };
+        let _place = self.admission.slow_order_place(ask, &pool).await?;
+        pool.targets_for(container).sum_held(order).await
     }
 }

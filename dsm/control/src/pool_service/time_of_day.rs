@@ -1,10 +1,15 @@
 //! The system's time of day, as pools and containers use it. `system/clocks` keeps it.
 
-use daos_dsm::{rpc::clocks::ClockReply, timeline::Break};
-use daos_xstream::{Clock, Env};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
 
-use super::{Ask, PoolService};
-use crate::refusal::Refusal;
+use daos_dsm::timeline::{Break, ClockLog};
+use daos_types::Epoch;
+use daos_xstream::{Clock, Env, sync::Notify};
+
+use crate::target::epoch_at;
 
 /// Defects in the handling of clocks that the simulator can plant.
 pub mod canaries {
@@ -22,7 +27,35 @@ pub mod canaries {
     pub const LOW_REVOCATION: Defect = Defect::Named("low-revocation");
 }
 
-impl<E: Env> PoolService<E> {
+/// The present epoch of timed containers, and its time of day.
+pub struct TimeOfDay<E: Env> {
+    env: E,
+    /// How far epochs of timed containers are ahead of the engine's clock, in milliseconds.
+    pub ahead: Cell<u64>,
+    /// How those epochs are related to the time of day.
+    pub clock_log: RefCell<ClockLog>,
+    /// A lone engine cannot read the stored one. No history ages meanwhile.
+    pub is_clock_log_unread: Cell<bool>,
+    /// Told when a container may have another schedule of snapshots.
+    pub(super) rescheduled: Notify,
+}
+
+impl<E: Env> TimeOfDay<E> {
+    pub fn new(env: &E) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            ahead: Cell::new(0),
+            clock_log: RefCell::default(),
+            is_clock_log_unread: Cell::new(false),
+            rescheduled: Notify::new(),
+        })
+    }
+
+    /// The present epoch of timed containers.
+    pub fn epoch_now(&self) -> Epoch {
+        epoch_at(self.env.clock().now(), self.ahead.get())
+    }
+
     /// The present epoch, not rounded to a tick.
     pub fn epoch_ms(&self) -> u64 {
         self.env.clock().now().0 / 1_000_000 + self.ahead.get()
@@ -37,12 +70,5 @@ impl<E: Env> PoolService<E> {
     pub fn note_break(&self, entry: Break) {
         self.clock_log.borrow_mut().push(entry);
         self.rescheduled.notify_one();
-    }
-
-    pub(super) async fn clock_reply(&self, ask: &Ask<E>) -> Result<ClockReply, Refusal> {
-        self.pool_of(ask.handle, &ask.responder)?;
-        let log = self.clock_log.borrow().clone();
-        self.leads_still().await?;
-        Ok(ClockReply { now_ms: self.epoch_ms(), log })
     }
 }

@@ -76,14 +76,14 @@ impl<E: Env> Accounts<E> {
 
     /// Whether a pool that is being made, grown or destroyed has room on an engine. Its table need not show that.
     pub fn is_reserving(&self, rank: u32) -> bool {
-        let (busy, growing) = (self.service.busy.borrow(), self.growing.borrow());
+        let (busy, growing) = (self.service.pools.busy.borrow(), self.growing.borrow());
         busy.values().map(|busy| &busy.bytes).chain(growing.values()).any(|bytes| bytes.contains_key(&rank))
     }
 
     /// Bytes that pools have of each engine, also those that are being made, and those that are being destroyed until that is done.
     pub fn bytes_taken(&self) -> BTreeMap<u32, u64> {
         let (pools, busy, growing) =
-            (self.service.pools.borrow(), self.service.busy.borrow(), self.growing.borrow());
+            (self.service.pools.served(), self.service.pools.busy.borrow(), self.growing.borrow());
         let made = pools.values().map(|pool| reserved_by(&pool.tables.borrow()));
         let others = busy.iter().filter(|(uuid, _)| !pools.contains_key(*uuid)).map(|(_, busy)| &busy.bytes);
         let mut taken = BTreeMap::<u32, u64>::new();

@@ -34,7 +34,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
     system.recover().await;
     // What was finished may have later epochs than all that was there.
     system.set_clock().await?;
-    if system.service.config.founds {
+    if system.service.leadership.config.founds {
         return Box::pin(system.found()).await;
     }
     system.service.reach.own().tell(Order::Serve).await?;
@@ -96,7 +96,7 @@ impl<E: Env> System<E> {
             // A pool that cannot be opened stays on media: somebody may be able to repair it.
             if let Err(refusal) = self.open_pool(uuid).await {
                 tracing::error!(pool = %uuid, error = refusal.message, "the pool cannot be opened");
-                self.service.broken.borrow_mut().insert(uuid, refusal);
+                self.service.pools.broken.borrow_mut().insert(uuid, refusal);
                 self.service.abandon_pool(uuid, &self.service.reach.own()).await;
             }
         }
@@ -105,7 +105,7 @@ impl<E: Env> System<E> {
 
     async fn open_pool(&self, uuid: Uuid) -> Result<(), Refusal> {
         let pool = self.load_pool(uuid).await?;
-        self.service.add_pool(pool);
+        self.service.pools.add(pool);
         Ok(())
     }
 
@@ -124,18 +124,18 @@ impl<E: Env> System<E> {
 
     /// Says to every target which epoch it is: the time of day, or later if a container has had later ones.
     async fn set_clock(&self) -> Result<(), Refusal> {
-        let pools: Vec<_> = self.service.pools.borrow().values().cloned().collect();
+        let pools: Vec<_> = self.service.pools.served().values().cloned().collect();
         let mut newest = Epoch::ZERO;
         for pool in pools {
             newest = newest.max(self.service.newest(&pool, &pool.targets()).await?);
         }
-        if self.service.ahead.get() == 0 {
+        if self.service.time.ahead.get() == 0 {
             self.clocks.begin(None, newest).await?;
         }
         // Like the targets: what was said before is only ever raised. A service that is behind them takes snapshots that lack
         // what was acknowledged.
-        let ahead = ahead_for(self.service.env.clock().now(), 0, newest).max(self.service.ahead.get());
-        self.service.ahead.set(ahead);
+        let ahead = ahead_for(self.service.env.clock().now(), 0, newest).max(self.service.time.ahead.get());
+        self.service.time.ahead.set(ahead);
         self.service
             .reach
             .own()
@@ -145,13 +145,13 @@ impl<E: Env> System<E> {
 
     /// Has targets finish what they had decided before the engine ended. A pool of which one cannot is not served.
     async fn recover(&self) {
-        let pools: Vec<Uuid> = self.service.pools.borrow().keys().copied().collect();
+        let pools: Vec<Uuid> = self.service.pools.served().keys().copied().collect();
         for pool in pools {
             let own = self.service.reach.own();
             if let Err(refusal) = own.tell(Order::Recover { pool }).await {
                 tracing::error!(%pool, error = refusal.message, "a transaction cannot be finished: the pool stays closed");
-                self.service.remove_pool(pool);
-                self.service.broken.borrow_mut().insert(pool, refusal);
+                self.service.pools.remove(pool);
+                self.service.pools.broken.borrow_mut().insert(pool, refusal);
                 self.service.abandon_pool(pool, &own).await;
             }
         }
@@ -167,7 +167,7 @@ impl<E: Env> System<E> {
             }
         }
         if map != before {
-            pool.apply(&Command::Map(map), &self.service.config.limits)?;
+            pool.apply(&Command::Map(map), &self.service.leadership.config.limits)?;
         }
         Ok(())
     }

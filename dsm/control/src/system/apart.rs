@@ -103,7 +103,8 @@ impl<E: Env> Membership<E> {
         let has_to_wait = !is_in(rank) && others.iter().any(|other| is_in(*other));
         let is_left_out = || {
             let pairs = said.pairs.iter().filter(counts).copied().collect();
-            left_out(&pairs, |rank| (!is_in(rank), rank != self.service.config.rank)).contains(&rank)
+            left_out(&pairs, |rank| (!is_in(rank), rank != self.service.leadership.config.rank))
+                .contains(&rank)
         };
         let stays_out = match is_new {
             true => !is_in(rank) && chronicle.apart.contains(&rank),

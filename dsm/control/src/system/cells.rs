@@ -144,11 +144,11 @@ impl<E: Env> Cells<E> {
         {
             return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined"));
         }
-        let has_tombstones = self.service.has_feature_level(2)?;
+        let has_tombstones = self.service.leadership.has_feature_level(2)?;
         let is_destroyed = |pool: &Uuid| {
             (!has_tombstones || self.register.is_buried(*pool))
-                && !self.service.pools.borrow().contains_key(pool)
-                && !self.service.busy.borrow().contains_key(pool)
+                && !self.service.pools.served().contains_key(pool)
+                && !self.service.pools.busy.borrow().contains_key(pool)
         };
         let destroyed: Vec<Uuid> = asked.pools.iter().copied().filter(is_destroyed).collect();
         self.list_cell_holders()?;
@@ -164,12 +164,12 @@ impl<E: Env> Cells<E> {
             (*edition, page(news.cloned(), PAGE_BYTES))
         };
         if let Some(session) =
-            self.service.session.as_ref().filter(|_| !destroyed.is_empty() || !holders.is_empty())
+            self.service.leadership.session.as_ref().filter(|_| !destroyed.is_empty() || !holders.is_empty())
         {
             // A former leader does not know all pools. A storage that was given up may be back under the next one.
             session.settled().await?;
         }
-        let has_tables = self.service.pools.borrow().values().any(|pool| pool.has_table());
+        let has_tables = self.service.pools.served().values().any(|pool| pool.has_table());
         Ok(Holders { edition, holders, more, has_tables, destroyed })
     }
 
@@ -243,7 +243,8 @@ impl<E: Env> Cells<E> {
             self.roster.life_of(*rank) == Some(*life)
                 && !self
                     .service
-                    .table_pools()
+                    .pools
+                    .with_table()
                     .iter()
                     .any(|pool| pool.tables.borrow().rows.iter().any(is_sound))
                 && !self.service.env.planted(Bug::EndlessWait)
@@ -254,7 +255,7 @@ impl<E: Env> Cells<E> {
 
     fn census(&self) -> Census {
         let mut census = Census::default();
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             let mut is_unavailable = false;
             for (ordinal, row) in (0..).zip(&pool.tables.borrow().rows).filter(|(_, row)| !row.is_lost()) {
                 let vpool = VpoolName { pool: pool.uuid, ordinal };
@@ -358,7 +359,7 @@ impl<E: Env> Cells<E> {
     /// The pools that lose data with the cells of an engine, or may. Refuses while cells are being counted, or may soon be.
     pub(super) fn dependents_of(&self, holder: u32) -> Result<Dependents, Refusal> {
         let (counts, mut uncounted) = self.counted()?;
-        for pool in self.service.table_pools().iter().filter(|pool| uncounted.contains(&pool.uuid)) {
+        for pool in self.service.pools.with_table().iter().filter(|pool| uncounted.contains(&pool.uuid)) {
             if let Some(rank) = self.awaited_engine(&pool.tables.borrow().rows, holder) {
                 let text = format!(
                     "the encoded data of pool {} cannot be counted until engine {rank} serves again; start it, or try again in some seconds",
@@ -368,7 +369,7 @@ impl<E: Env> Cells<E> {
             }
         }
         if counts.iter().any(|count| count.needed.is_none()) {
-            uncounted.extend(self.service.pools.borrow().keys().filter(|pool| self.may_have_cells(**pool)));
+            uncounted.extend(self.service.pools.served().keys().filter(|pool| self.may_have_cells(**pool)));
         }
         let needed = counts.iter().flat_map(|count| count.needed.iter().flatten());
         let losing = needed.filter(|(rank, _)| *rank == holder).map(|(_, pool)| *pool).collect();
@@ -406,7 +407,7 @@ impl<E: Env> Cells<E> {
             return true;
         }
         let (census, edition) = (self.census(), self.list.borrow().0);
-        let (counts, has_tables) = (self.counts(&census), !self.service.table_pools().is_empty());
+        let (counts, has_tables) = (self.counts(&census), !self.service.pools.with_table().is_empty());
         // An engine without primaries may get one. By then it has to know that this holder takes no cells.
         let lets_go = |rank: &u32| match counts.get(rank) {
             Some((known, count, is_complete)) if has_tables || count.state.bytes > 0 => {

@@ -85,7 +85,7 @@ impl<E: Env> Desk<E> {
     /// Answers a target.
     pub async fn advise(&self, question: Question) -> Result<Advice, Refusal> {
         match self.system() {
-            Some(system) => system.advise(system.service.config.rank, question).await,
+            Some(system) => system.advise(system.service.leadership.config.rank, question).await,
             None => Err(self.refusal()),
         }
     }
@@ -237,7 +237,8 @@ impl<E: Env> Service<E> for Requests<E> {
             return responder.fail(refusal.status, &refusal.message);
         };
         let module = self.module;
-        let place = (module == module::MANAGEMENT).then(|| system.service.management_place(&responder));
+        let place =
+            (module == module::MANAGEMENT).then(|| system.service.admission.management_place(&responder));
         let place = match place.transpose() {
             Ok(place) => place,
             Err(status) => return responder.fail(status, ""),
@@ -263,13 +264,15 @@ impl<E: Env> Service<E> for Requests<E> {
             let _place = place;
             // Before there is an answer: it is in memory until it has been fetched.
             let _room = match room {
-                Some(room) => match system.service.room_for_answer(&ask, room.remote.length).await {
-                    Ok(room) => Some(room),
-                    Err(refusal) => return ask.responder.fail(refusal.status, &refusal.message),
-                },
+                Some(room) => {
+                    match system.service.admission.room_for_answer(&ask, room.remote.length).await {
+                        Ok(room) => Some(room),
+                        Err(refusal) => return ask.responder.fail(refusal.status, &refusal.message),
+                    }
+                }
                 None => None,
             };
-            let turn = match system.service.await_turn(module, &ask).await {
+            let turn = match system.service.admission.await_turn(module, &ask).await {
                 Ok(turn) => turn,
                 Err(refusal) => return ask.responder.fail(refusal.status, &refusal.message),
             };
@@ -278,14 +281,14 @@ impl<E: Env> Service<E> for Requests<E> {
                     if let Some(audited) = &mut audited {
                         audited.begin(&system.service, &ask).await?;
                     }
-                    system.service.admit(&ask)?;
+                    system.service.admission.admit(&ask)?;
                     match module {
                         module::MANAGEMENT => system.management(&ask).await,
                         module::POOL => system.service.pool(&ask).await,
                         _ => system.provisioner.container_request(&ask).await,
                     }
                 });
-                system.service.in_turn(turn, work).await
+                system.service.admission.in_turn(turn, work).await
             };
             if let Some(audited) = audited {
                 audited.end(&system.service, &ask, &result);
@@ -293,7 +296,7 @@ impl<E: Env> Service<E> for Requests<E> {
             match result {
                 Ok(body) => long::fill(ask.responder, room, &body).await,
                 Err(refusal) => {
-                    let refusal = system.service.confirmed(refusal).await;
+                    let refusal = system.service.leadership.confirmed(refusal).await;
                     ask.responder.fail(refusal.status, &refusal.message);
                 }
             }
@@ -305,7 +308,7 @@ impl<E: Env> Service<E> for Requests<E> {
         if self.module == module::CONTAINER
             && let Some(system) = self.desk.system()
         {
-            system.service.peer_closed(peer);
+            system.service.handles.peer_closed(peer);
         }
     }
 }

@@ -57,7 +57,7 @@ impl<E: Env> EngineTimeout<E> {
 
     /// For a new leader, before it takes any engine for gone.
     pub fn load(&self) -> Result<(), Refusal> {
-        let Some(session) = &self.service.session else { return Ok(()) };
+        let Some(session) = &self.service.leadership.session else { return Ok(()) };
         if let Some(bytes) = session.get(Uuid::nil(), Table::Main, KEY)? {
             self.record.set(decode(&bytes)?);
             // A replica that has taken over may have missed a rise.
@@ -89,7 +89,7 @@ impl<E: Env> EngineTimeout<E> {
     /// Changes the property. The session settles it.
     pub fn set(&self, seconds: Option<u64>) -> Result<(), Refusal> {
         let invalid = |text: &str| Err(Refusal::new(Status::INVALID, text));
-        if self.service.session.is_none() {
+        if self.service.leadership.session.is_none() {
             return invalid("this engine is alone, so nobody takes it for dead");
         }
         if seconds.is_some_and(|seconds| !SystemProperties::ENGINE_TIMEOUT_SECONDS.contains(&seconds)) {
@@ -98,7 +98,7 @@ impl<E: Env> EngineTimeout<E> {
         if seconds == self.seconds() {
             return Ok(());
         }
-        if !self.service.has_feature_level(2)? {
+        if !self.service.leadership.has_feature_level(2)? {
             return invalid(
                 "some engines have an older release, which has no engine_timeout; upgrade them first",
             );
@@ -122,7 +122,7 @@ impl<E: Env> EngineTimeout<E> {
 
     fn store(&self, seconds: Option<u64>, bound_seconds: u64) -> Result<(), Refusal> {
         assert!(bound_seconds >= or_default(seconds), "the bound covers new leases");
-        let session = self.service.session.as_ref().expect("a lone engine has no timeout");
+        let session = self.service.leadership.session.as_ref().expect("a lone engine has no timeout");
         let (record, mut batch) =
             (Record { seconds, bound_seconds, generation: session.generation() }, Batch::default());
         batch.put(Table::Main, KEY.to_vec(), encode(&record));

@@ -18,7 +18,7 @@ impl<E: Env> System<E> {
         request: &VpoolQuery,
         bytes_max: usize,
     ) -> Result<(FaultDomains, bool), Refusal> {
-        let (pool, mut paths) = (self.service.pool_named(&request.pool)?, BTreeMap::new());
+        let (pool, mut paths) = (self.service.pools.named(&request.pool)?, BTreeMap::new());
         for &rank in self.register.engines()?.keys() {
             paths.extend(self.register.fault_domain(rank)?.map(|path| (rank, path)));
         }

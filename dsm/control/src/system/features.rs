@@ -7,42 +7,25 @@
 
 use daos_dsm::rpc::engine::Join;
 use daos_xstream::{Bug, Env, rpc::Status};
-use uuid::Uuid;
 
-use super::{register::FEATURE_LEVEL, roster::Roster};
-use crate::{
-    pool_service::PoolService,
-    rdb::{Table, records::decode},
-    refusal::Refusal,
-};
+use super::roster::Roster;
+use crate::{pool_service::FIRST_FEATURE_LEVEL, refusal::Refusal};
 
 /// The refusal of an engine whose release does not fit its system. That engine ends.
 pub(super) const MISFIT: Status = Status::BAD_PROTOCOL;
 
-/// The feature level of a system that has not stored one.
-const FIRST: u32 = 1;
-
-impl<E: Env> PoolService<E> {
-    /// Whether all engines understand the messages and records of a feature level, and none can go back. A lone engine has all.
-    pub fn has_feature_level(&self, level: u32) -> Result<bool, Refusal> {
-        let Some(session) = &self.session else { return Ok(true) };
-        let stored = session.get(Uuid::nil(), Table::Main, FEATURE_LEVEL)?;
-        Ok(stored.map_or(Ok(FIRST), |bytes| decode(&bytes))? >= level)
-    }
-}
-
 impl<E: Env> Roster<E> {
     /// The feature level at which the system works.
     pub(super) fn feature_level(&self) -> Result<u32, Refusal> {
-        Ok(self.register.feature_level(None)?.unwrap_or(FIRST))
+        Ok(self.register.feature_level(None)?.unwrap_or(FIRST_FEATURE_LEVEL))
     }
 
     /// For a new leader, before it reads anything else. A new system begins at the level of its first leader.
     pub(super) fn begin_features(&self) -> Result<(), Refusal> {
         if self.register.feature_level(None)?.is_none() && self.register.engines()?.is_empty() {
-            self.register.note_feature_level(None, self.service.config.feature_level())?;
+            self.register.note_feature_level(None, self.service.leadership.config.feature_level())?;
         }
-        self.check_features(self.service.config.feature_level())
+        self.check_features(self.service.leadership.config.feature_level())
     }
 
     /// Refuses an engine that has this feature level, unless it can work in the system.
@@ -69,7 +52,7 @@ impl<E: Env> Roster<E> {
 
     /// Switches on each further feature level that all engines have. The session settles it.
     pub(super) fn raise_features(&self) -> Result<(), Refusal> {
-        for level in self.feature_level()? + 1..=self.service.config.feature_level() {
+        for level in self.feature_level()? + 1..=self.service.leadership.config.feature_level() {
             if !self.engines_behind()?.is_empty() && !self.service.env.planted(Bug::EarlyFeatures) {
                 break;
             }

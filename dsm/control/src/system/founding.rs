@@ -47,16 +47,16 @@ pub(super) async fn finish<E: Env>(env: &E) -> Result<(), Refusal> {
 impl<E: Env> System<E> {
     /// To be called when the pools are open, and their transactions are finished.
     pub(super) async fn found(&self) -> Result<(), Refusal> {
-        assert!(self.service.session.is_none(), "only a lone engine founds with pools");
-        if let Some((pool, cause)) = self.service.broken.borrow().iter().next() {
+        assert!(self.service.leadership.session.is_none(), "only a lone engine founds with pools");
+        if let Some((pool, cause)) = self.service.pools.broken.borrow().iter().next() {
             let text = format!(
                 "pool {pool} does not open ({}); start without mgmt_svc_replicas, and repair or destroy that pool first",
                 cause.message
             );
             return Err(Refusal::new(cause.status, text));
         }
-        let pools: Vec<_> = self.service.pools.borrow().values().cloned().collect();
-        let config = &self.service.config;
+        let pools: Vec<_> = self.service.pools.served().values().cloned().collect();
+        let config = &self.service.leadership.config;
         let mut batches = vec![(Uuid::nil(), register::founder(config)), (Uuid::nil(), self.clocks.export())];
         for pool in pools {
             batches.extend(pool.rdb.export().await?.into_iter().map(|batch| (pool.uuid, batch)));

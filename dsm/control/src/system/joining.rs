@@ -110,7 +110,7 @@ impl<E: Env> Membership<E> {
         // Before the session settles: a stop or a timeout that is noted later may never be agreed on.
         let has_to_stop = self.roster.has_to_stop(join.rank, join.life);
         let lease_seconds = self.roster.timeout.seconds();
-        if let Some(session) = &self.service.session {
+        if let Some(session) = &self.service.leadership.session {
             // Only who still leads may give a lease: the next leader waits for those that were given before him. The other replicas are asked
             // once for all engines that ask within a moment.
             let clock = self.service.env.clock();
@@ -125,8 +125,12 @@ impl<E: Env> Membership<E> {
         let now = self.service.env.clock().now();
         let held_us = now.since(arrived).as_micros() as u64;
         let revocations = self.keys.revocations_after(*revoked_us);
-        let joined =
-            Joined { epoch_us: time_us(now, self.service.ahead.get()), held_us, revocations, has_to_stop };
+        let joined = Joined {
+            epoch_us: time_us(now, self.service.time.ahead.get()),
+            held_us,
+            revocations,
+            has_to_stop,
+        };
         Ok(Grant { joined, lease_seconds })
     }
 
@@ -149,7 +153,7 @@ impl<E: Env> Membership<E> {
     /// errs when it sets its clock is no reason: time would run away.
     pub(super) fn follow(&self, epoch_us: u64) -> Result<(), Refusal> {
         let ahead = epoch_us.saturating_sub(self.service.env.clock().now().0 / 1000) / 1000;
-        let known = self.service.ahead.get();
+        let known = self.service.time.ahead.get();
         if ahead <= known + CLOCK_ERROR.as_millis() as u64 || self.service.env.planted(Bug::ForgottenTime) {
             return Ok(());
         }
@@ -167,7 +171,7 @@ impl<E: Env> Membership<E> {
                 behind,
             ));
         }
-        self.service.ahead.set(ahead);
+        self.service.time.ahead.set(ahead);
         Ok(())
     }
 
@@ -177,7 +181,7 @@ impl<E: Env> Membership<E> {
         let is_in = self.roster.engines.borrow().get(&join.rank).is_some_and(|member| member.is_in);
         let slack_ms = JUMP_MS + if is_in { MARGIN_MS_MAX } else { 0 };
         let is_behind = *epoch_us != 0
-            && time_us(now, self.service.ahead.get()).saturating_sub(*epoch_us) > slack_ms * 1000;
+            && time_us(now, self.service.time.ahead.get()).saturating_sub(*epoch_us) > slack_ms * 1000;
         if !is_behind && (*epoch_us == 0 || !self.service.env.has_defect(UNASKED_CLOCKS)) {
             self.jump.borrow_mut().note_current(join.rank);
         }
@@ -194,7 +198,7 @@ impl<E: Env> Membership<E> {
                     .to_owned()
             }
             // It must not end, as others do when their claim fails: the command needs its services.
-            Some(known) if rank == self.service.config.rank && join.drive_faults.is_some() && !known.is_nil() && *known != join.storage => {
+            Some(known) if rank == self.service.leadership.config.rank && join.drive_faults.is_some() && !known.is_nil() && *known != join.storage => {
                 format!("this engine has new drives; give the old ones up with dmg system replace {rank}")
             }
             _ => return Ok(()),
@@ -217,7 +221,9 @@ impl<E: Env> Membership<E> {
         self.register.note_offer(rank, join.bytes)?;
         self.service.reach.engine_count.set(self.register.engines()?.len());
         self.check_wanted(rank)?;
-        if self.service.session.is_some() && self.register.engines()?.get(&rank) != Some(&join.storage) {
+        if self.service.leadership.session.is_some()
+            && self.register.engines()?.get(&rank) != Some(&join.storage)
+        {
             return Err(Refusal::new(Status::TRY_AGAIN, "the storage was given up just now"));
         }
         let heard = self.service.env.clock().now();
@@ -280,7 +286,7 @@ impl<E: Env> Membership<E> {
     /// Refuses a removed engine. It does not ask again, so the removal has to be agreed on.
     async fn check_not_removed(&self, rank: u32) -> Result<(), Refusal> {
         let Err(refusal) = self.register.unless_removed(rank) else { return Ok(()) };
-        self.service.leads_still().await.and(Err(refusal))
+        self.service.leadership.leads_still().await.and(Err(refusal))
     }
 
     /// Refuses an engine that an administrator has excluded.
@@ -360,7 +366,7 @@ impl<E: Env> Membership<E> {
         let mut sizes: BTreeMap<Uuid, u64> = BTreeMap::new();
         for round in 0.. {
             let pools: Vec<_> =
-                self.service.pools.borrow().values().filter(|pool| is_there(pool)).cloned().collect();
+                self.service.pools.served().values().filter(|pool| is_there(pool)).cloned().collect();
             let mut is_news = false;
             for pool in &pools {
                 let missed = pool.tables.borrow_mut().missed_discards()?;
@@ -375,7 +381,7 @@ impl<E: Env> Membership<E> {
                 if known.is_none() {
                     self.open_share(pool, *rank, &there).await?;
                 }
-                self.service.discard_missed(pool, &there, &missed).await?;
+                self.service.handles.discard_missed(pool, &there, &missed).await?;
                 if known.is_none() {
                     self.service.take_up(pool, &there, false).await?;
                 }
@@ -401,7 +407,7 @@ impl<E: Env> Membership<E> {
             }
         }
         tracing::info!(rank, "an engine has joined");
-        self.service.take_up_what_waits();
+        self.service.containers.take_up_what_waits();
         Ok(())
     }
 }

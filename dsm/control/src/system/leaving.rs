@@ -64,7 +64,7 @@ impl<E: Env> Membership<E> {
         let mut expected: Vec<u32> = self.register.engines().unwrap_or_default().keys().copied().collect();
         loop {
             clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
-            if let Some(session) = &self.service.session
+            if let Some(session) = &self.service.leadership.session
                 && !self.roster.is_seated()
                 && let Err(refusal) = self.keep_replicas(session)
             {
@@ -125,7 +125,7 @@ impl<E: Env> Membership<E> {
     pub fn mark(&self, rank: u32, join: Option<&Join>) -> Result<(), Refusal> {
         self.steering.steer_soon();
         let pools: Vec<_> =
-            self.service.pools.borrow().values().filter(|pool| !pool.has_table()).cloned().collect();
+            self.service.pools.served().values().filter(|pool| !pool.has_table()).cloned().collect();
         let mut changed = Vec::new();
         for pool in pools {
             // An engine says itself that what it had is lost, so clients have to know where it is.
@@ -150,7 +150,7 @@ impl<E: Env> Membership<E> {
                 }
             }
             if map.version() != before {
-                pool.apply(&Command::Map(map), &self.service.config.limits)?;
+                pool.apply(&Command::Map(map), &self.service.leadership.config.limits)?;
                 changed.push(pool);
             }
         }

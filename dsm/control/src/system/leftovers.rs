@@ -32,14 +32,16 @@ impl<E: Env> Provisioner<E> {
             let (clock, own) = (service.env.clock(), service.reach.own());
             loop {
                 clock.sleep_until(clock.now() + PAUSE).await;
-                if service.pools.borrow().contains_key(&pool) || service.broken.borrow().contains_key(&pool) {
+                if service.pools.served().contains_key(&pool)
+                    || service.pools.broken.borrow().contains_key(&pool)
+                {
                     return;
                 }
-                if service.unless_busy(pool).is_ok() {
-                    service.busy.borrow_mut().insert(pool, Reserved::default());
+                if service.pools.unless_busy(pool).is_ok() {
+                    service.pools.busy.borrow_mut().insert(pool, Reserved::default());
                     service.abandon_pool(pool, &own).await;
                     let removed = own.tell(Order::PoolRemove { pool }).await;
-                    service.busy.borrow_mut().remove(&pool);
+                    service.pools.busy.borrow_mut().remove(&pool);
                     if removed.is_ok() {
                         return;
                     }
@@ -51,7 +53,7 @@ impl<E: Env> Provisioner<E> {
     /// Removes those on engines that run. What fails is left for the next call.
     pub(super) async fn remove_leftovers(&self) {
         let pools: Vec<_> =
-            self.service.pools.borrow().values().filter(|pool| !pool.has_table()).cloned().collect();
+            self.service.pools.served().values().filter(|pool| !pool.has_table()).cloned().collect();
         for pool in pools {
             let noted = self.register.with_earlier(pool.uuid, Vec::new()).unwrap_or_default();
             for there in noted.chunk_by(|one, other| one.rank == other.rank) {
@@ -71,9 +73,9 @@ impl<E: Env> Provisioner<E> {
             && !pool.has_table()
             && !self.cleared.borrow().contains(&(pool.uuid, rank))
             && self.roster.life_of(rank).is_some()
-            && self.service.pools.borrow().get(&pool.uuid).is_some_and(|served| Rc::ptr_eq(served, pool))
-            && self.service.unless_busy(pool.uuid).and(self.accounts.unless_growing(pool.uuid)).is_ok()
-            && self.service.has_feature_level(2).unwrap_or(false)
+            && self.service.pools.served().get(&pool.uuid).is_some_and(|served| Rc::ptr_eq(served, pool))
+            && self.service.pools.unless_busy(pool.uuid).and(self.accounts.unless_growing(pool.uuid)).is_ok()
+            && self.service.leadership.has_feature_level(2).unwrap_or(false)
     }
 
     async fn remove_leftover(&self, pool: &PoolState<E>, there: &[TargetId]) -> Result<(), Refusal> {

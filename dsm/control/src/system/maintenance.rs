@@ -35,15 +35,15 @@ pub(super) struct Maintenance<E: Env> {
 impl<E: Env> Maintenance<E> {
     /// Takes engines out of service, or lets them in again. Returns when those that are out serve nobody.
     pub async fn exclude(&self, request: &MembersExclude, number: u64) -> Result<(), Refusal> {
-        let Some(session) = &self.service.session else {
+        let Some(session) = &self.service.leadership.session else {
             let text = "this engine is alone; dmg system stop takes it out of service";
             return Err(Refusal::new(Status::INVALID, text));
         };
-        self.service.change_system_once(number, || self.set_excluded(request))?;
+        self.service.admission.change_system_once(number, || self.set_excluded(request))?;
         session.settled().await?;
         // Somebody may let them in again meanwhile.
         let may_serve = |rank: &u32| {
-            let is_there = match *rank == self.service.config.rank {
+            let is_there = match *rank == self.service.leadership.config.rank {
                 true => self.roster.engines.borrow().contains_key(rank),
                 false => !self.service.reach.is_out(*rank),
             };
@@ -79,7 +79,7 @@ impl<E: Env> Maintenance<E> {
         }
         // Without a record, any lost vpool may have been on it.
         let with_lost_vpools = || {
-            let pools = self.service.table_pools().into_iter();
+            let pools = self.service.pools.with_table().into_iter();
             pools
                 .filter(|pool| pool.tables.borrow().rows.iter().any(Row::is_lost))
                 .map(|pool| pool.uuid)
@@ -90,18 +90,18 @@ impl<E: Env> Maintenance<E> {
 
     /// Gives up the storage of an engine for lost: an empty one may take its rank. Returns how many pools have lost something.
     pub async fn give_up(&self, rank: u32, number: u64) -> Result<u32, Refusal> {
-        let Some(session) = &self.service.session else {
+        let Some(session) = &self.service.leadership.session else {
             let text = "this engine is alone: format its storage anew, and nothing is left of its pools";
             return Err(Refusal::new(Status::INVALID, text));
         };
-        if let Some(count) = self.service.system_outcome(number)? {
+        if let Some(count) = self.service.admission.system_outcome(number)? {
             // Another storage may have taken the rank since then.
             session.settled().await?;
             return Ok(count as u32);
         }
         self.roster.check_known(&[rank])?;
         // The leader's own rank has another storage after all its drives were replaced.
-        let is_own = self.register.engines()?.get(&rank) == Some(&self.service.config.storage);
+        let is_own = self.register.engines()?.get(&rank) == Some(&self.service.leadership.config.storage);
         if is_own || self.roster.engines.borrow().contains_key(&rank) || !self.service.reach.is_missed(rank) {
             let text = format!(
                 "engine {rank} is there, or was until a moment ago; stop it first if its storage is to be given up"
@@ -112,14 +112,14 @@ impl<E: Env> Maintenance<E> {
         let reported = self.reported_losses(rank)?;
         let is_drained = matches!(self.drain_of(rank), Some(Drain::Done { .. }));
         let (mut poorer, mut doubtful) = (Vec::new(), Vec::new());
-        let pools: Vec<_> = self.service.pools.borrow().values().cloned().collect();
+        let pools: Vec<_> = self.service.pools.served().values().cloned().collect();
         for pool in pools {
             let has_lost = match pool.has_table() {
                 true => self.steering.give_up_replicas(&pool, rank)?,
                 false => pool.tables.borrow().map.targets_of(rank).next().is_some(),
             };
             if has_lost && !pool.has_table() {
-                pool.apply(&Command::Lose { rank }, &self.service.config.limits)?;
+                pool.apply(&Command::Lose { rank }, &self.service.leadership.config.limits)?;
             }
             if has_lost || losing.contains(&pool.uuid) || reported.contains(&pool.uuid) {
                 poorer.push(pool);
@@ -138,7 +138,7 @@ impl<E: Env> Maintenance<E> {
             self.register.exclude(rank, false)?;
         }
         self.roster.note(
-            if poorer.is_empty() && !self.service.table_pools().is_empty() {
+            if poorer.is_empty() && !self.service.pools.with_table().is_empty() {
                 EventKind::Replaced
             } else {
                 EventKind::GivenUp
@@ -153,10 +153,10 @@ impl<E: Env> Maintenance<E> {
             );
             self.roster.notify(rank, "Uncounted", &text);
         }
-        self.service.log_system_request(number, poorer.len() as u64)?;
+        self.service.admission.log_system_request(number, poorer.len() as u64)?;
         session.settled().await?;
         // What waited for it waits for nobody now.
-        self.service.take_up_what_waits();
+        self.service.containers.take_up_what_waits();
         let count = poorer.len() as u32;
         poorer.retain(|pool| !pool.has_table());
         self.maps.tell_soon(poorer);

@@ -48,7 +48,7 @@ impl<E: Env> System<E> {
     pub(super) async fn management(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
         let answer = self.manage(ask).await?;
         // An administrator may take away a disk because the copy is whole, or take a pool for destroyed.
-        self.service.leads_still().await?;
+        self.service.leadership.leads_still().await?;
         Ok(answer)
     }
 
@@ -153,33 +153,34 @@ impl<E: Env> System<E> {
                 let request: ContainerSetOwner = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 // The request has no handle, so it was admitted by the system's log, and belongs there too.
-                if let Some(owner) = self.service.system_outcome(ask.request())? {
+                if let Some(owner) = self.service.admission.system_outcome(ask.request())? {
                     return answer(&Identity { uid: (owner >> 32) as u32, gid: owner as u32 });
                 }
-                let owner = self.service.set_owner_as_administrator(ask, &request).await?;
+                let owner = self.service.properties.set_owner_as_administrator(ask, &request).await?;
                 self.service
+                    .admission
                     .log_system_request(ask.request(), u64::from(owner.uid) << 32 | u64::from(owner.gid))?;
                 answer(&owner)
             }
             management::QUOTA_SET => {
                 let request: QuotaSet = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&Box::pin(self.service.quota_set(ask, &request)).await?)
+                answer(&Box::pin(self.service.quotas.set(ask, &request)).await?)
             }
             management::QUOTA_LIST => {
                 let request: QuotaList = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&Box::pin(self.service.quota_list(ask, &request)).await?)
+                answer(&Box::pin(self.service.quotas.list(ask, &request)).await?)
             }
             management::BUDGET_SET => {
                 let request: BudgetSet = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.service.budget_set(ask, &request).await?)
+                answer(&self.service.quotas.budget_set(ask, &request).await?)
             }
-            management::BUDGET_QUERY => answer(&self.service.budget_query(ask).await?),
+            management::BUDGET_QUERY => answer(&self.service.quotas.budget_query(ask).await?),
             management::POOL_LIST => {
                 let request: PoolListRequest = ask.body()?;
-                let identity = self.service.identity(&ask.responder, request.identity)?;
+                let identity = self.service.leadership.identity(&ask.responder, request.identity)?;
                 // Others see what they may use.
                 let sees_all = self.administrator(ask, request.identity).is_ok();
                 let groups = ask.responder.groups();
@@ -187,7 +188,7 @@ impl<E: Env> System<E> {
                     let granted = pool.tables.borrow().pool_rights(User::new(identity, &groups)).granted();
                     sees_all || granted.permits(Capabilities::READ)
                 };
-                let pools = self.service.pools.borrow();
+                let pools = self.service.pools.served();
                 let after = request.after.map_or(Unbounded, Excluded);
                 let seen = pools.range((after, Unbounded)).filter(|(_, pool)| sees(pool));
                 let rest = seen.map(|(_, pool)| entry(pool));
@@ -259,13 +260,13 @@ impl<E: Env> System<E> {
             management::S3 => {
                 let (identity, request) = ask.body()?;
                 self.administrator(ask, identity)?;
-                self.service.s3(ask, request).await
+                self.service.s3.serve(ask, request).await
             }
             management::S3_USERS => {
                 let request: EventsRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                let users = self.service.s3_users()?.into_iter();
-                self.service.s3_keys_settled().await?;
+                let users = self.service.s3.users()?.into_iter();
+                self.service.s3.keys_settled().await?;
                 let rest = users.filter(|(uid, _)| Some(u64::from(*uid)) > request.after);
                 answer(&page(rest, ask.responder.body_bytes_max()))
             }
@@ -289,8 +290,8 @@ impl<E: Env> System<E> {
     }
 
     fn administrator(&self, ask: &Ask<E>, stated: Identity) -> Result<Identity, Refusal> {
-        let identity = self.service.identity(&ask.responder, stated)?;
-        match &self.service.config.administrators {
+        let identity = self.service.leadership.identity(&ask.responder, stated)?;
+        match &self.service.leadership.config.administrators {
             Some(users) if !users.contains(&identity.uid) => {
                 let users: Vec<_> = users.iter().map(u32::to_string).collect();
                 let message = format!(
@@ -307,8 +308,8 @@ impl<E: Env> System<E> {
     /// Answers administrators, and users who may read the pool.
     fn pool_tiers(&self, ask: &Ask<E>) -> Result<Tiers, Refusal> {
         let request: PoolLookup = ask.body()?;
-        let identity = self.service.identity(&ask.responder, request.identity)?;
-        let (pool, groups) = (self.service.pool_named(&request.pool)?, ask.responder.groups());
+        let identity = self.service.leadership.identity(&ask.responder, request.identity)?;
+        let (pool, groups) = (self.service.pools.named(&request.pool)?, ask.responder.groups());
         let tables = pool.tables.borrow();
         if !tables.pool_rights(User::new(identity, &groups)).granted().permits(Capabilities::READ) {
             self.administrator(ask, request.identity)?;
@@ -317,8 +318,8 @@ impl<E: Env> System<E> {
     }
 
     async fn pool_summary(&self, request: &PoolLookup) -> Result<PoolSummary, Refusal> {
-        let pool = self.service.pool_named(&request.pool)?;
-        let space = self.service.space(&pool).await?;
+        let pool = self.service.pools.named(&request.pool)?;
+        let space = self.service.surveyor.space(&pool).await?;
         let tables = pool.tables.borrow();
         let containers = tables.containers.iter().filter(|(uuid, _)| !tables.destroying.contains_key(*uuid));
         let entry = |(uuid, state): (&Uuid, &ContainerState)| ContainerEntry {
@@ -334,7 +335,7 @@ impl<E: Env> System<E> {
     }
 
     async fn storage(&self) -> Result<StorageReply, Refusal> {
-        let pools: Vec<_> = self.service.pools.borrow().values().cloned().collect();
+        let pools: Vec<_> = self.service.pools.served().values().cloned().collect();
         let bytes_in_pools = pools.iter().map(|pool| pool.tables.borrow().record.bytes).sum();
 
         let on = self.roster.undrained_targets();
@@ -348,7 +349,7 @@ impl<E: Env> System<E> {
         });
         let mut targets: BTreeMap<TargetId, TargetSpace> = all.collect();
         for pool in pools {
-            let spaces = self.service.space(&pool).await?;
+            let spaces = self.service.surveyor.space(&pool).await?;
             let tables = pool.tables.borrow();
             let places = |space: TargetSpace| {
                 let id = TargetId { rank: space.rank, index: space.index };

@@ -48,7 +48,7 @@ impl<E: Env> Maps<E> {
         if !changed.is_empty() {
             let maps = self.clone();
             self.service.env.scheduler().spawn(Class::Service, "tell maps", async move {
-                let _ = race(maps.service.over(), maps.tell_maps(&changed)).await;
+                let _ = race(maps.service.leadership.over(), maps.tell_maps(&changed)).await;
             });
         }
     }
@@ -61,7 +61,7 @@ impl<E: Env> Maps<E> {
             loop {
                 // Who joins later hears of the map then.
                 ranks.retain(|rank| self.roster.engines.borrow().contains_key(rank));
-                if ranks.is_empty() || !self.service.pools.borrow().contains_key(&pool.uuid) {
+                if ranks.is_empty() || !self.service.pools.served().contains_key(&pool.uuid) {
                     break;
                 }
                 let Some((left, _)) = self.tell_map_to(pool, ranks).await else { break };
@@ -138,7 +138,7 @@ impl<E: Env> Maps<E> {
             let first = here.first().map_or(0, |(_, ordinal)| *ordinal);
             let ids = here.into_iter().map(|(id, _)| id).collect();
             let (version, lost) = (map.version(), tables.lost.iter().copied().collect());
-            let map = self.service.session.is_some().then(|| map.changes_since(told));
+            let map = self.service.leadership.session.is_some().then(|| map.changes_since(told));
             let order = Order::MapVersion { pool: pool.uuid, version, first, map, lost };
             (version, tables.lost.len(), order, ids)
         };

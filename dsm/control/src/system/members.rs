@@ -41,7 +41,7 @@ impl crate::pool_service::MirrorLag {
     /// Those of all mirrored containers, if this engine leads the services. To be asked on its first xstream.
     pub fn all<E: Env>(env: &E) -> Vec<Self> {
         let system = env.locals().get::<Desk<E>>().and_then(|desk| desk.system());
-        system.map_or_else(Vec::new, |system| system.service.mirror_lags())
+        system.map_or_else(Vec::new, |system| system.service.containers.mirror_lags())
     }
 }
 
@@ -50,7 +50,7 @@ impl<E: Env> System<E> {
         let (chronicle, cells) = (self.roster.chronicle.borrow(), self.cells.cell_states());
         SystemUsage {
             leads: true,
-            term: self.service.session.as_ref().map_or(0, Session::term),
+            term: self.service.leadership.session.as_ref().map_or(0, Session::term),
             joined: self.roster.engines.borrow().values().filter(|member| member.is_in).count() as u64,
             missing: chronicle.gone.keys().filter(|rank| !self.maintenance.is_retired(**rank)).count() as u64,
             excluded: self.service.reach.excluded.borrow().len() as u64,
@@ -65,7 +65,7 @@ impl<E: Env> System<E> {
     pub fn members(&self, request: &MembersRequest, bytes_max: usize) -> Result<Members, Refusal> {
         let (members, more) = page(self.member_entries(request.after)?, bytes_max);
         Ok(Members {
-            leader: self.service.config.rank,
+            leader: self.service.leadership.config.rank,
             replicas: self.roster.replica_count().max(1),
             members,
             more,

@@ -60,7 +60,7 @@ fn foreign(rank: u32) -> String {
 
 impl<E: Env> System<E> {
     pub(super) async fn metadata_findings(&self) -> Vec<Finding> {
-        let Some(session) = &self.service.session else { return Vec::new() };
+        let Some(session) = &self.service.leadership.session else { return Vec::new() };
         let ranks = session.forked_ranks(self.roster.numbered_seats()).await;
         let mut texts: Vec<String> = ranks.iter().copied().map(forked).collect();
         texts.extend(self.roster.silent_seats().into_iter().filter(|rank| !ranks.contains(rank)).map(silent));

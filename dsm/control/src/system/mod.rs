@@ -245,28 +245,31 @@ impl<E: Env> System<E> {
         let scheduler = self.service.env.scheduler();
         let system = self.clone();
         scheduler.spawn(Class::Service, "evict unused handles", async move {
-            let _ = race(system.service.over(), system.service.evict_unused_handles()).await;
+            let _ =
+                race(system.service.leadership.over(), system.service.handles.evict_unused_handles()).await;
         });
         let system = self.clone();
         scheduler.spawn(Class::Service, "watch credits", async move {
-            let _ = race(system.service.over(), system.service.watch_credits()).await;
+            let _ = race(system.service.leadership.over(), system.service.credits.watch()).await;
         });
         let system = self.clone();
         scheduler.spawn(Class::Service, "scheduled snapshots", async move {
-            let _ = race(system.service.over(), system.service.take_scheduled_snapshots()).await;
+            let _ = race(system.service.leadership.over(), system.service.epochs.take_scheduled_snapshots())
+                .await;
         });
         let system = self.clone();
         scheduler.spawn(Class::Service, "destroy containers", async move {
-            let _ = race(system.service.over(), system.service.finish_destroying()).await;
+            let _ =
+                race(system.service.leadership.over(), system.service.containers.finish_destroying()).await;
         });
         let system = self.clone();
         scheduler.spawn(Class::Service, "watch clocks", async move {
-            let _ = race(system.service.over(), system.clocks.watch()).await;
+            let _ = race(system.service.leadership.over(), system.clocks.watch()).await;
         });
-        if self.service.session.is_some() {
+        if self.service.leadership.session.is_some() {
             let system = self.clone();
             scheduler.spawn(Class::Service, "keep floors", async move {
-                let _ = race(system.service.over(), system.steering.keep_floors()).await;
+                let _ = race(system.service.leadership.over(), system.steering.keep_floors()).await;
             });
         }
     }
@@ -275,7 +278,7 @@ impl<E: Env> System<E> {
     async fn advise(&self, rank: u32, question: Question) -> Result<Advice, Refusal> {
         let Question::Notice { kind, text } = question else { return self.service.advise(question).await };
         self.roster.notify(rank, &kind, &text);
-        self.service.leads_still().await.map(|()| Advice::Granted)
+        self.service.leadership.leads_still().await.map(|()| Advice::Granted)
     }
 
     /// Answers a target of an engine that is in.
@@ -294,7 +297,7 @@ impl<E: Env> System<E> {
             question => self.advise(asked.rank, question).await,
         };
         match advice {
-            Err(refusal) => Err(self.service.confirmed(refusal).await),
+            Err(refusal) => Err(self.service.leadership.confirmed(refusal).await),
             advice => advice,
         }
     }

@@ -30,7 +30,7 @@ fn key(notice: &Notice) -> Vec<u8> {
 impl<E: Env> Roster<E> {
     /// The notices that earlier leaders have kept, oldest first.
     pub(super) fn stored_notices(&self) -> Result<Vec<Notice>, Refusal> {
-        let Some(session) = &self.service.session else { return Ok(Vec::new()) };
+        let Some(session) = &self.service.leadership.session else { return Ok(Vec::new()) };
         let mut notices = Vec::new();
         for key in session.keys(Uuid::nil(), Table::Main, NOTICE)? {
             if let Some(bytes) = session.get(Uuid::nil(), Table::Main, &key)? {
@@ -59,7 +59,7 @@ impl<E: Env> Roster<E> {
         {
             batch.remove(Table::Main, key(&oldest));
         }
-        if let Some(session) = &self.service.session {
+        if let Some(session) = &self.service.leadership.session {
             // This fails only with the session, and so does the change that the notice is about.
             let _ = session.submit(Uuid::nil(), batch);
         }
@@ -97,7 +97,7 @@ impl<E: Env> System<E> {
             (Kind::UnopenedPool, Kind::UnopenedPool, self.unopened_findings()),
             (Kind::UnknownPool, Kind::UnknownPool, self.provisioner.orphans.findings().await?),
             (Kind::DrainWaits, Kind::DrainWaits, self.maintenance.stuck_drains()?),
-            (Kind::Access, Kind::Access, self.service.access_findings()),
+            (Kind::Access, Kind::Access, self.service.pools.access_findings()),
             (Kind::WeakEncoding, Kind::WeakEncoding, self.weak_data.findings()),
             (Kind::Metadata, Kind::MetadataMoves, self.metadata_findings().await),
             (Kind::Clock, Kind::ClockJumped, self.clocks.findings().await),

@@ -70,7 +70,7 @@ impl<E: Env> Roster<E> {
     /// Whether the offer of an engine can fall within one incarnation.
     pub(super) fn may_offer_less(&self, join: &Join) -> Result<bool, Refusal> {
         Ok(join.drive_faults.is_some()
-            && self.service.has_feature_level(2)?
+            && self.service.leadership.has_feature_level(2)?
             && !self.service.env.has_defect(LATE_OFFER))
     }
 
@@ -91,7 +91,7 @@ impl<E: Env> Roster<E> {
         let roster = self.clone();
         self.service.env.scheduler().spawn(Class::Service, "ask for an offer", async move {
             if let Ok(change) = OfferChange::begin(&roster, rank) {
-                let _ = race(roster.service.over(), change.refresh()).await;
+                let _ = race(roster.service.leadership.over(), change.refresh()).await;
             }
         });
     }
@@ -105,12 +105,12 @@ impl<E: Env> System<E> {
         else {
             return self.roster.ask_node(rank, request).await;
         };
-        if !self.service.has_feature_level(2)? {
+        if !self.service.leadership.has_feature_level(2)? {
             let text = "drives grow and leave from feature level 2 on; upgrade all engines first";
             return Err(Refusal::new(Status::INVALID, text));
         }
         // The level is agreed on before an engine stores what an older release cannot read.
-        self.service.leads_still().await?;
+        self.service.leadership.leads_still().await?;
         let change = OfferChange::begin(&self.roster, rank)?;
         if let Reshape::Remove(drive) = reshape {
             let bytes = change.ask(NodeRequest::Reshape(Reshape::CheckRemoval(drive))).await?;

@@ -56,7 +56,7 @@ impl<E: Env> Orphans<E> {
     }
 
     fn is_on(&self) -> Result<bool, Refusal> {
-        Ok(self.service.session.is_some() && self.service.has_feature_level(2)?)
+        Ok(self.service.leadership.session.is_some() && self.service.leadership.has_feature_level(2)?)
     }
 
     /// Tells the engines of a new pool that it is complete. The pool does not depend on their answers.
@@ -85,7 +85,7 @@ impl<E: Env> Orphans<E> {
 
     /// The pools, each with a running engine that was not told.
     fn due_announcements(&self) -> Vec<(Uuid, u32)> {
-        let (pools, mut untold) = (self.service.pools.borrow(), self.untold.borrow_mut());
+        let (pools, mut untold) = (self.service.pools.served(), self.untold.borrow_mut());
         untold.retain(|pool, _| pools.contains_key(pool));
         for pool in pools.values() {
             untold.entry(pool.uuid).or_insert_with(|| pool.targets().ranks().into_iter().collect());
@@ -129,9 +129,9 @@ impl<E: Env> Orphans<E> {
     }
 
     fn is_orphan(&self, pool: Uuid) -> bool {
-        let is_known = self.service.pools.borrow().contains_key(&pool)
-            || self.service.busy.borrow().contains_key(&pool)
-            || self.service.broken.borrow().contains_key(&pool)
+        let is_known = self.service.pools.served().contains_key(&pool)
+            || self.service.pools.busy.borrow().contains_key(&pool)
+            || self.service.pools.broken.borrow().contains_key(&pool)
             || self.register.is_buried(pool);
         !is_known && (!self.register.is_left_over(pool) || self.is_disputed(pool))
     }
@@ -173,7 +173,7 @@ impl<E: Env> Orphans<E> {
         found.retain(|pool, _| self.is_orphan(*pool));
         if !found.is_empty() {
             // A former leader does not know all pools.
-            self.service.leads_still().await?;
+            self.service.leadership.leads_still().await?;
         }
         Ok(found)
     }

@@ -39,7 +39,7 @@ pub async fn ask_for_paused_pools<E: Env>(env: &E) -> Result<Option<BTreeSet<Uui
 
 impl<E: Env> Roster<E> {
     pub(super) fn paused_pools(&self) -> Result<Option<BTreeSet<Uuid>>, Refusal> {
-        let Some(session) = &self.service.session else { return Ok(None) };
+        let Some(session) = &self.service.leadership.session else { return Ok(None) };
         session.get(Uuid::nil(), Table::Main, PAUSED)?.map(|bytes| decode(&bytes)).transpose()
     }
 }
@@ -47,10 +47,12 @@ impl<E: Env> Roster<E> {
 impl<E: Env> Maintenance<E> {
     /// Puts a pool on the list, or takes it off. Returns the engines of the listed pools. The session settles it.
     pub(super) fn list_as_paused(&self, pool: Uuid, is_paused: bool) -> Result<BTreeSet<u32>, Refusal> {
-        let (Some(session), true) = (&self.service.session, self.service.has_feature_level(2)?) else {
+        let (Some(session), true) =
+            (&self.service.leadership.session, self.service.leadership.has_feature_level(2)?)
+        else {
             return Ok(BTreeSet::new());
         };
-        let pools = self.service.pools.borrow();
+        let pools = self.service.pools.served();
         let paused = pools.values().filter(|pool| self.roster.is_paused(&pool.tables.borrow().map));
         let mut list: BTreeSet<Uuid> = paused.map(|pool| pool.uuid).collect();
         let is_news = if is_paused { list.insert(pool) } else { list.remove(&pool) };

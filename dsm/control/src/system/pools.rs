@@ -58,31 +58,31 @@ impl<E: Env> Provisioner<E> {
         redundant: Option<(PoolSize, Redundancy)>,
     ) -> Result<PoolEntry, Refusal> {
         let uuid = request.uuid;
-        self.service.unless_busy(uuid)?;
-        let known = self.service.pools.borrow().get(&uuid).cloned();
+        self.service.pools.unless_busy(uuid)?;
+        let known = self.service.pools.served().get(&uuid).cloned();
         if let Some(pool) = known {
             // The reply to an earlier request was lost, perhaps with its leader.
             self.orphans.announce(uuid, pool.targets().ranks()).await;
             return Ok(entry(&pool));
         }
-        if let Some(why) = self.service.broken.borrow().get(&uuid) {
+        if let Some(why) = self.service.pools.broken.borrow().get(&uuid) {
             // It was made, and what is left of it must not be overwritten.
             return Err(why.clone());
         }
-        if self.service.system_outcome(request.number())?.is_some() {
+        if self.service.admission.system_outcome(request.number())?.is_some() {
             let text = format!(
                 "pool {uuid} was created by an earlier attempt of this request, and has been destroyed since"
             );
             return Err(Refusal::new(Status::NOT_FOUND, text));
         }
         if let Some(label) = &request.label
-            && self.service.pool_named(&Name::Label(label.clone())).is_ok()
+            && self.service.pools.named(&Name::Label(label.clone())).is_ok()
         {
             return Err(Refusal::new(Status::EXISTS, format!("there is a pool {label} already")));
         }
         self.unless_label_busy(request.label.as_ref())?;
         self.unless_pool_awaits_drive()?;
-        if let Some(session) = &self.service.session {
+        if let Some(session) = &self.service.leadership.session {
             session.check_room(Room::ToAddLittle)?;
         }
         let targets = self.roster.targets_on(&request.ranks)?;
@@ -99,19 +99,19 @@ impl<E: Env> Provisioner<E> {
         let create = self.share_of_new(&request, &targets)?;
         let map = PoolMap::new(uuid, &targets)?;
         let bytes = bytes_by_engine(&map, request.bytes);
-        self.service.busy.borrow_mut().insert(uuid, Reserved { label: request.label.clone(), bytes });
+        self.service.pools.busy.borrow_mut().insert(uuid, Reserved { label: request.label.clone(), bytes });
         let result = self.pool_make(&request, asking, create, &map).await;
         if result.is_err() {
             self.pool_remove(uuid, &self.targets_of(&map)).await;
         }
-        self.service.busy.borrow_mut().remove(&uuid);
+        self.service.pools.busy.borrow_mut().remove(&uuid);
         result
     }
 
     /// A closed pool may come back with its drive. Its label and size are not known until then, so neither may be given away.
     pub(super) fn unless_pool_awaits_drive(&self) -> Result<(), Refusal> {
         let lacks_drive = self.service.env.media().capacity().is_some_and(|capacity| capacity.faults > 0);
-        match self.service.broken.borrow().keys().next().filter(|_| lacks_drive) {
+        match self.service.pools.broken.borrow().keys().next().filter(|_| lacks_drive) {
             None => Ok(()),
             Some(pool) => Err(Refusal::new(
                 Status::MEDIA_FAILED,
@@ -127,7 +127,13 @@ impl<E: Env> Provisioner<E> {
     fn unless_label_busy(&self, label: Option<&Label>) -> Result<(), Refusal> {
         match label {
             Some(label)
-                if self.service.busy.borrow().values().any(|busy| busy.label.as_ref() == Some(label)) =>
+                if self
+                    .service
+                    .pools
+                    .busy
+                    .borrow()
+                    .values()
+                    .any(|busy| busy.label.as_ref() == Some(label)) =>
             {
                 let message = format!("a pool {label} is being made or destroyed");
                 Err(Refusal::new(Status::TRY_AGAIN, message))
@@ -153,7 +159,7 @@ impl<E: Env> Provisioner<E> {
         let told = self.maps.tell_map_version(&pool).await;
         self.register.complete(map).await?;
         let entry = entry(&pool);
-        self.service.add_pool(pool.clone());
+        self.service.pools.add(pool.clone());
         // An engine that has started again meanwhile did not know of the pool. One that is not there opens it when it is back.
         if let Err(refusal) = pool.targets().tell(Order::PoolOpen { pool: uuid }).await {
             tracing::info!(pool = %uuid, error = refusal.message, "a new pool is not open everywhere yet");
@@ -209,12 +215,12 @@ impl<E: Env> Provisioner<E> {
         if let Name::Label(label) = &request.pool {
             self.unless_label_busy(Some(label))?;
         }
-        Ok(self.service.pool_named(&request.pool)?.uuid)
+        Ok(self.service.pools.named(&request.pool)?.uuid)
     }
 
     pub async fn pool_destroy(&self, request: &PoolDestroy) -> Result<(), Refusal> {
         let uuid = request.pool;
-        let broken = self.service.broken.borrow().get(&uuid).cloned();
+        let broken = self.service.pools.broken.borrow().get(&uuid).cloned();
         if let Some(refusal) = broken {
             if !request.force {
                 let message = format!("{}; --force removes it with all it holds", refusal.message);
@@ -222,10 +228,10 @@ impl<E: Env> Provisioner<E> {
             }
             return self.destroy_broken(uuid).await;
         }
-        self.service.unless_busy(uuid)?;
+        self.service.pools.unless_busy(uuid)?;
         self.accounts.unless_growing(uuid)?;
         // What is not there has been destroyed, by a request whose reply was lost, or forgotten.
-        let Ok(pool) = self.service.pool_named(&Name::Uuid(uuid)) else {
+        let Ok(pool) = self.service.pools.named(&Name::Uuid(uuid)) else {
             return self.orphans.destroy(uuid, request.force).await;
         };
         let (handles, containers, label, bytes) = {
@@ -245,8 +251,8 @@ impl<E: Env> Provisioner<E> {
             return Err(Refusal::new(Status::IN_USE, message));
         }
         // A repeat of its creation must not bring it back.
-        self.service.log_system_request(PoolCreate::number_for(uuid), 0)?;
-        self.service.busy.borrow_mut().insert(pool.uuid, Reserved { label, bytes });
+        self.service.admission.log_system_request(PoolCreate::number_for(uuid), 0)?;
+        self.service.pools.busy.borrow_mut().insert(pool.uuid, Reserved { label, bytes });
         tombstones::note(&self.service, uuid).await;
         // From then on it is gone for the next start; only then nobody is told of it any more.
         let map = pool.tables.borrow().map.clone();
@@ -254,7 +260,7 @@ impl<E: Env> Provisioner<E> {
         rows.push(Row { revision: 0, replicas: pool.tables.borrow().strays.values().copied().collect() });
         let result = self.note_holders(uuid, &rows);
         let result = if result.is_ok() { self.register.revoke(&map).await } else { result };
-        self.service.remove_pool(pool.uuid);
+        self.service.pools.remove(pool.uuid);
         pool.committed.notify_all();
         match &result {
             Ok(()) => self.pool_remove(pool.uuid, &pool.targets()).await,
@@ -263,26 +269,27 @@ impl<E: Env> Provisioner<E> {
             Err(error) => {
                 let message = format!("its destruction failed half-way ({error})");
                 self.service
+                    .pools
                     .broken
                     .borrow_mut()
                     .insert(pool.uuid, Refusal::new(Status::MEDIA_FAILED, message));
                 self.service.abandon_pool(pool.uuid, &pool.targets()).await;
             }
         }
-        self.service.busy.borrow_mut().remove(&pool.uuid);
+        self.service.pools.busy.borrow_mut().remove(&pool.uuid);
         result
     }
 
     /// Destroys a pool that could not be opened.
     async fn destroy_broken(&self, uuid: Uuid) -> Result<(), Refusal> {
-        self.service.unless_busy(uuid)?;
-        self.service.busy.borrow_mut().insert(uuid, Reserved::default());
+        self.service.pools.unless_busy(uuid)?;
+        self.service.pools.busy.borrow_mut().insert(uuid, Reserved::default());
         let result = self.register.revoke_folder(uuid).await;
         if result.is_ok() {
-            self.service.broken.borrow_mut().remove(&uuid);
+            self.service.pools.broken.borrow_mut().remove(&uuid);
             self.pool_remove(uuid, &self.service.reach.own()).await;
         }
-        self.service.busy.borrow_mut().remove(&uuid);
+        self.service.pools.busy.borrow_mut().remove(&uuid);
         result
     }
 
@@ -313,7 +320,7 @@ impl<E: Env> Provisioner<E> {
         };
         if let Err(refusal) = removed.await {
             tracing::warn!(pool = %uuid, error = refusal.message, "a pool was not removed cleanly");
-            if self.service.session.is_none() {
+            if self.service.leadership.session.is_none() {
                 self.remove_later(uuid);
             }
         }
@@ -351,18 +358,20 @@ impl<E: Env> Provisioner<E> {
     /// Removes pools that are not complete, announces the others, and upgrades those on drives, until this engine has the services no more.
     pub async fn remove_what_is_left(&self) {
         let mut upgrades_due = Time::default();
-        while let Some(session) = self.service.session.as_ref().filter(|session| !session.is_over()) {
+        while let Some(session) =
+            self.service.leadership.session.as_ref().filter(|session| !session.is_over())
+        {
             for (pool, targets) in self.register.pools().await.unwrap_or_default().1 {
                 // It may have been made since the list was.
-                if self.service.busy.borrow().contains_key(&pool)
+                if self.service.pools.busy.borrow().contains_key(&pool)
                     || !self.register.is_left_over(pool)
                     || self.orphans.is_disputed(pool)
                 {
                     continue;
                 }
-                self.service.busy.borrow_mut().insert(pool, Reserved::default());
+                self.service.pools.busy.borrow_mut().insert(pool, Reserved::default());
                 self.pool_remove(pool, &self.service.reach.to(targets)).await;
-                self.service.busy.borrow_mut().remove(&pool);
+                self.service.pools.busy.borrow_mut().remove(&pool);
             }
             self.orphans.announce_again().await;
             self.upgrade_pools_on_drives(&mut upgrades_due).await;

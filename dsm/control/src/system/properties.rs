@@ -19,7 +19,7 @@ impl<E: Env> Roster<E> {
         request: u64,
     ) -> Result<SystemProperties, Refusal> {
         if let Some(SystemProperty::RepairDelaySeconds(seconds)) = change {
-            if self.service.session.is_none() {
+            if self.service.leadership.session.is_none() {
                 return Err(Refusal::new(
                     Status::INVALID,
                     "this engine is alone, so nothing is repaired elsewhere",
@@ -31,16 +31,17 @@ impl<E: Env> Roster<E> {
                     "repair_delay is out of range; choose from 10s to 30d",
                 ));
             }
-            self.service.change_system_once(request, || {
+            self.service.admission.change_system_once(request, || {
                 self.register.note_property(register::REPAIR_DELAY, seconds)
             })?;
         }
         if let Some(SystemProperty::EngineTimeoutSeconds(seconds)) = change {
-            self.service.change_system_once(request, || self.timeout.set(seconds))?;
+            self.service.admission.change_system_once(request, || self.timeout.set(seconds))?;
         }
         if let Some(SystemProperty::ResyncRate(rate)) = change {
             self.check_resync_rate(rate).map_err(|text| Refusal::new(Status::INVALID, text))?;
             self.service
+                .admission
                 .change_system_once(request, || self.register.note_property(register::RESYNC_RATE, rate))?;
             self.known_resync_rate.take();
         }
@@ -54,8 +55,10 @@ impl<E: Env> Roster<E> {
 
     fn check_resync_rate(&self, rate: Option<u64>) -> Result<(), &'static str> {
         match rate {
-            _ if self.service.session.is_none() => Err("this engine is alone, so nothing is resynced"),
-            _ if matches!(self.service.has_feature_level(2), Ok(false)) => {
+            _ if self.service.leadership.session.is_none() => {
+                Err("this engine is alone, so nothing is resynced")
+            }
+            _ if matches!(self.service.leadership.has_feature_level(2), Ok(false)) => {
                 Err("resync_rate needs feature level 2; upgrade all engines first")
             }
             Some(rate) if !SystemProperties::RESYNC_RATE.contains(&rate) => {

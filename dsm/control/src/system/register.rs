@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use super::roster::Wish;
 use crate::{
-    pool_service::ServiceConfig,
+    pool_service::{FEATURE_LEVEL_KEY, ServiceConfig},
     rdb::{
         Batch, Rdb, Table,
         group::{NUMBERS, Session},
@@ -89,9 +89,6 @@ const REPLICAS: &[u8] = b"replicas";
 pub(super) const REPAIR_DELAY: &[u8] = b"property repair_delay";
 pub(super) const RESYNC_RATE: &[u8] = b"property resync_rate";
 
-/// Key of the feature level at which the system works.
-pub(super) const FEATURE_LEVEL: &[u8] = b"level";
-
 /// A replica of the metadata that has taken the place of a lost one.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Successor {
@@ -136,7 +133,7 @@ pub fn complete_pool(map: &PoolMap) -> Batch {
 }
 
 fn feature_key(rank: Option<u32>) -> Vec<u8> {
-    rank.map_or(FEATURE_LEVEL.to_vec(), |rank| [ENGINE_FEATURES, &rank.to_be_bytes()].concat())
+    rank.map_or(FEATURE_LEVEL_KEY.to_vec(), |rank| [ENGINE_FEATURES, &rank.to_be_bytes()].concat())
 }
 
 impl<E: Env> Register<E> {

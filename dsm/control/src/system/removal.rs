@@ -116,7 +116,7 @@ enum Stage {
 impl<E: Env> Maintenance<E> {
     /// Takes an engine out for good. The caller settles it.
     pub async fn remove(&self, &MembersReplace { identity, rank }: &MembersReplace) -> Result<(), Refusal> {
-        let Some(session) = &self.service.session else {
+        let Some(session) = &self.service.leadership.session else {
             return Err(Refusal::new(
                 Status::INVALID,
                 "this engine is alone; dmg system stop takes it out of service",
@@ -151,7 +151,7 @@ impl<E: Env> Maintenance<E> {
         }
         self.roster.check_known(&[rank])?;
         let in_use = |text: String| Err(Refusal::new(Status::IN_USE, text));
-        if !self.service.has_feature_level(2)? {
+        if !self.service.leadership.has_feature_level(2)? {
             let text = "some engines have an older release; upgrade them first, or give lost ones up with dmg system replace";
             return Err(Refusal::new(Status::INVALID, text));
         }
@@ -172,7 +172,7 @@ impl<E: Env> Maintenance<E> {
                 "engine {rank} is not drained; run dmg system drain {rank} first, or dmg system replace {rank} if its storage is lost"
             ));
         };
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             if pool.tables.borrow().rows.iter().any(|row| row.is_lost() && row.on(rank).is_some()) {
                 let name = pool.name();
                 return in_use(format!(
@@ -192,14 +192,17 @@ impl<E: Env> Maintenance<E> {
     fn forget_engine(&self, rank: u32) -> Result<(), Refusal> {
         self.roster.wish(rank, |wish| Wish { is_drained: true, is_unawaited: true, ..wish })?;
         self.register.give_up(rank)?;
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             let has_lost = self.steering.give_up_replicas(&pool, rank)?;
             debug_assert!(!has_lost, "no vpool needs the engine");
             let removed = Vec::from_iter(
                 pool.tables.borrow().strays.keys().copied().filter(|(_, engine)| *engine == rank),
             );
             if !removed.is_empty() {
-                pool.apply(&Command::Strays { added: Vec::new(), removed }, &self.service.config.limits)?;
+                pool.apply(
+                    &Command::Strays { added: Vec::new(), removed },
+                    &self.service.leadership.config.limits,
+                )?;
             }
         }
         self.register.exclude(rank, false)?;

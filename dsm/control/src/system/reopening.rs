@@ -20,7 +20,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs
 impl<E: Env> System<E> {
     /// Tries the pools that have not opened at the start of a lone engine, until they open or are destroyed.
     pub(super) fn reopen_in_background(self: &Rc<Self>) {
-        for &pool in self.service.broken.borrow().keys() {
+        for &pool in self.service.pools.broken.borrow().keys() {
             self.service.env.scheduler().spawn(
                 Class::Service,
                 "open a pool again",
@@ -31,20 +31,20 @@ impl<E: Env> System<E> {
 
     async fn keep_trying(self: Rc<Self>, pool: Uuid) {
         let (service, env) = (&self.service, &self.service.env);
-        let cause = || service.broken.borrow().get(&pool).map(|refusal| refusal.status);
+        let cause = || service.pools.broken.borrow().get(&pool).map(|refusal| refusal.status);
         while let Some(status) = cause() {
             let lasts =
                 status == Status::CORRUPT || env.media().capacity().is_some_and(|drives| drives.faults > 0);
             env.clock().sleep_until(env.clock().now() + if lasts { PAUSE.1 } else { PAUSE.0 }).await;
-            if cause().is_none() || service.unless_busy(pool).is_err() {
+            if cause().is_none() || service.pools.unless_busy(pool).is_err() {
                 continue;
             }
-            service.busy.borrow_mut().insert(pool, Reserved::default());
+            service.pools.busy.borrow_mut().insert(pool, Reserved::default());
             if let Err(refusal) = self.reopen(pool).await {
-                service.broken.borrow_mut().insert(pool, refusal);
+                service.pools.broken.borrow_mut().insert(pool, refusal);
                 service.abandon_pool(pool, &service.reach.own()).await;
             }
-            service.busy.borrow_mut().remove(&pool);
+            service.pools.busy.borrow_mut().remove(&pool);
         }
     }
 
@@ -58,14 +58,15 @@ impl<E: Env> System<E> {
         own.tell(Order::Recover { pool: uuid }).await?;
         service.go_beyond(service.newest(&pool, &own).await?).await;
         own.tell(Order::Clock {
-            ahead: service.ahead.get(),
+            ahead: service.time.ahead.get(),
             until: Time::NEVER.0,
             margin: Default::default(),
         })
         .await?;
         if let Some(label) = pool.tables.borrow().record.label.clone() {
-            let is_reserved = service.busy.borrow().values().any(|busy| busy.label.as_ref() == Some(&label));
-            if is_reserved || service.pool_named(&Name::Label(label.clone())).is_ok() {
+            let is_reserved =
+                service.pools.busy.borrow().values().any(|busy| busy.label.as_ref() == Some(&label));
+            if is_reserved || service.pools.named(&Name::Label(label.clone())).is_ok() {
                 let text = format!("a newer pool has its label {label}; destroy one of the two");
                 return Err(Refusal::new(Status::EXISTS, text));
             }
@@ -81,7 +82,7 @@ impl<E: Env> System<E> {
             Finding::fault(&format!("{what}: {why}; see \"A pool that does not open\" in docs/recovery.md"))
                 .about(pool)
         };
-        let (broken, pools) = (self.service.broken.borrow(), self.service.pools.borrow());
+        let (broken, pools) = (self.service.pools.broken.borrow(), self.service.pools.served());
         let mut findings = Vec::from_iter(
             broken.iter().map(|(pool, why)| finding(*pool, format!("pool {pool} cannot be opened"), why)),
         );

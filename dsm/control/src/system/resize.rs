@@ -35,13 +35,13 @@ struct Headroom {
 impl<E: Env> Provisioner<E> {
     /// Makes a pool larger, and one space if it had fixed tiers.
     pub(super) async fn pool_resize(&self, request: &PoolResize) -> Result<PoolEntry, Refusal> {
-        let pool = self.service.pool_named(&request.pool)?;
-        self.service.unless_busy(pool.uuid)?;
+        let pool = self.service.pools.named(&request.pool)?;
+        self.service.pools.unless_busy(pool.uuid)?;
         self.accounts.unless_growing(pool.uuid)?;
         self.unless_pool_awaits_drive()?;
         let bytes = self.new_size(&pool, request.size)?;
         // The record reserves the room from here on.
-        pool.apply(&Command::Resize { bytes }, &self.service.config.limits)?;
+        pool.apply(&Command::Resize { bytes }, &self.service.leadership.config.limits)?;
         let resized = entry(&pool);
         tracing::info!(pool = %pool.uuid, size = show_size(bytes), "a pool is resized");
         let order = Order::PoolResize {

@@ -153,8 +153,8 @@ impl<E: Env> Roster<E> {
         let notices = self.stored_notices()?.into();
         *self.chronicle.borrow_mut() =
             Chronicle { events: events.into(), notices, apart, ..Chronicle::default() };
-        if leader != Some(self.service.config.rank) {
-            self.note(EventKind::Leads, self.service.config.rank);
+        if leader != Some(self.service.leadership.config.rank) {
+            self.note(EventKind::Leads, self.service.leadership.config.rank);
         }
         Ok(())
     }

@@ -198,11 +198,13 @@ impl<E: Env> Links<E> {
                     system.roster.keep_seats();
                     let watching = system.clone();
                     self.env.scheduler().spawn(Class::Service, "watch engines", async move {
-                        let _ = race(watching.service.over(), watching.membership.watch_engines()).await;
+                        let _ = race(watching.service.leadership.over(), watching.membership.watch_engines())
+                            .await;
                     });
-                    let _ = race(system.service.over(), system.provisioner.remove_what_is_left()).await;
+                    let _ = race(system.service.leadership.over(), system.provisioner.remove_what_is_left())
+                        .await;
                     desk.set(None);
-                    system.service.pools.borrow().values().for_each(|pool| pool.committed.notify_all());
+                    system.service.pools.served().values().for_each(|pool| pool.committed.notify_all());
                 }
                 Err(refusal) if refusal.status == MISFIT => return drop(self.misfit.replace(Some(refusal))),
                 Err(_) if session.is_over() => {}
@@ -445,7 +447,7 @@ impl<E: Env> System<E> {
         for uuid in system.register.pools().await?.0 {
             let rdb = system.register.open(uuid).await?;
             let pool = PoolState::load(uuid, rdb, reach.clone(), now).await?;
-            system.service.add_pool(pool);
+            system.service.pools.add(pool);
         }
         system.provisioner.upgrade_pools()?;
         Ok(system)
@@ -483,8 +485,9 @@ impl<E: Env> System<E> {
             }
             let (all, now) = (self.register.engines()?, clock.now());
             // Then nobody serves: all have started since.
-            let is_forgotten =
-                all.keys().all(|rank| *rank == self.service.config.rank || told.contains_key(rank));
+            let is_forgotten = all
+                .keys()
+                .all(|rank| *rank == self.service.leadership.config.rank || told.contains_key(rank));
             if is_forgotten || now.since(begun) > self.roster.timeout.waited() {
                 return Ok(None);
             }

@@ -131,8 +131,8 @@ impl<E: Env> Provisioner<E> {
 
     /// Has more engines take part in a pool.
     pub(super) async fn pool_extend(&self, request: &PoolExtend) -> Result<PoolEntry, Refusal> {
-        let pool = self.service.pool_named(&request.pool)?;
-        self.service.unless_busy(pool.uuid)?;
+        let pool = self.service.pools.named(&request.pool)?;
+        self.service.pools.unless_busy(pool.uuid)?;
         self.accounts.unless_growing(pool.uuid)?;
         self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let grown = self.grow(&pool, &request.ranks).await;
@@ -182,7 +182,7 @@ impl<E: Env> Provisioner<E> {
         map.extend(&new)?;
         pool.apply(
             &Command::Grow { map, bytes: bytes + more, rows: Vec::new() },
-            &self.service.config.limits,
+            &self.service.leadership.config.limits,
         )?;
         pool.rdb.settled().await?;
         if let Err(refusal) = self.maps.tell_map_version(pool).await {

@@ -63,7 +63,8 @@ impl<E: Env> Links<E> {
                 clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
             }
             self.note_own_stop().await;
-            if let Some(session) = self.system().and_then(|system| system.service.session.clone()) {
+            if let Some(session) = self.system().and_then(|system| system.service.leadership.session.clone())
+            {
                 // Clients need a leader to find the new primaries.
                 session.resign();
                 let _ = timeout(clock, clock.now() + RESIGN_MAX, session.over()).await;
@@ -80,9 +81,9 @@ impl<E: Env> Links<E> {
     /// A leader has nobody to take leave of. The next one finds its stop among the events.
     async fn note_own_stop(&self) {
         let Some(system) = self.system() else { return };
-        system.roster.note(EventKind::Stopped, system.service.config.rank);
+        system.roster.note(EventKind::Stopped, system.service.leadership.config.rank);
         let clock = self.env().clock();
-        let _ = timeout(clock, clock.now() + LAST_WORD_MAX, system.service.leads_still()).await;
+        let _ = timeout(clock, clock.now() + LAST_WORD_MAX, system.service.leadership.leads_still()).await;
     }
 }
 
@@ -94,12 +95,12 @@ pub(super) fn take_order<E: Env>(env: &E) {
 impl<E: Env> Maintenance<E> {
     /// Notes that engines have to stop. Those that are not in the system are passed over. The caller settles it.
     pub(super) async fn stop_engines(&self, request: &MembersStop, number: u64) -> Result<(), Refusal> {
-        if self.service.session.is_none() {
+        if self.service.leadership.session.is_none() {
             return Err(Refusal::new(Status::INVALID, "this engine is alone; stop it without --ranks"));
         }
         self.roster.check_known(&request.ranks)?;
         self.await_reports().await;
-        self.service.change_system_once(number, || {
+        self.service.admission.change_system_once(number, || {
             let running =
                 request.ranks.iter().filter_map(|rank| Some((*rank, self.roster.incarnation(*rank)?)));
             if !request.force {
@@ -184,7 +185,7 @@ impl<E: Env> Maintenance<E> {
             engines.iter().all(|engine| going.contains(engine))
                 && engines.iter().any(|engine| ranks.contains(engine))
         };
-        self.service.pools.borrow().values().find_map(|pool| {
+        self.service.pools.served().values().find_map(|pool| {
             let last = match pool.has_table() {
                 true => pool.tables.borrow().rows.iter().map(|row| self.roster.available(row)).find(are_last),
                 false => pool.targets().ranks().into_iter().map(|rank| vec![rank]).find(are_last),

@@ -111,7 +111,7 @@ impl Survey {
         let Some(system) = env.locals().get::<Desk<E>>().and_then(|desk| desk.system()) else {
             return Self::default();
         };
-        match race(system.service.over(), system.survey()).await {
+        match race(system.service.leadership.over(), system.survey()).await {
             Either::First(_) => Self::default(),
             Either::Second(survey) => survey,
         }
@@ -187,7 +187,7 @@ impl<E: Env> System<E> {
 
     async fn survey_tables(&self, survey: &mut Survey) -> Result<(), Refusal> {
         let engines = self.survey_engines(survey)?;
-        let pools = Vec::from_iter(self.service.pools.borrow().values().cloned());
+        let pools = Vec::from_iter(self.service.pools.served().values().cloned());
         for pool in pools {
             survey.vpools += pool.tables.borrow().map.targets().len() as u64;
             match pool.has_table() {
@@ -232,7 +232,7 @@ impl<E: Env> System<E> {
         let (is_paused, rd_fac) = (self.roster.is_paused(&pool.tables.borrow().map), pool.rd_fac());
         let (mut pool_has, mut ordinal) = (Summary::default(), 0);
         // The pool may be destroyed meanwhile. The steering would then begin to keep its vpools again.
-        let is_served = || self.service.pools.borrow().contains_key(&pool.uuid);
+        let is_served = || self.service.pools.served().contains_key(&pool.uuid);
         while is_served() && (ordinal as usize) < pool.tables.borrow().rows.len() {
             pool_has.add(&self.steering.vpool_entry(pool, ordinal, None, is_paused), engines, &domains);
             ordinal += 1;

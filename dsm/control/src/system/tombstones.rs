@@ -13,7 +13,7 @@ const KEPT_MAX: usize = 256;
 
 /// Notes a pool before it is destroyed. A system has its log of requests for that.
 pub(super) async fn note<E: Env>(service: &PoolService<E>, pool: Uuid) {
-    if service.session.is_none()
+    if service.leadership.session.is_none()
         && let Err(error) = store(&service.env, pool).await
     {
         tracing::warn!(%pool, %error, "the destruction of a pool is not noted");
@@ -27,7 +27,7 @@ pub(super) async fn load<E: Env>(service: &PoolService<E>) -> Result<(), Refusal
         Vec::new()
     });
     for (_, pool) in names.iter().map(String::as_str).filter_map(parse) {
-        service.log_system_request(PoolCreate::number_for(pool), 0)?;
+        service.admission.log_system_request(PoolCreate::number_for(pool), 0)?;
     }
     Ok(())
 }

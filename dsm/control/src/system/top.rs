@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 impl<E: Env> System<E> {
     /// The sums of what each target lists. A user who is among the busiest of no target is missed.
     pub(super) async fn top(&self) -> Result<Top, Refusal> {
-        if !self.service.has_feature_level(2)? {
+        if !self.service.leadership.has_feature_level(2)? {
             let text = "some engines are too old to tell who is busy; upgrade all of them";
             return Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text));
         }
@@ -50,7 +50,7 @@ impl<E: Env> System<E> {
         for ((pool, container), rates) in busiest.containers {
             let mut entry = BusyContainer::default();
             (entry.pool, entry.container, entry.rates) = (pool, container, rates);
-            if let Some(state) = self.service.pools.borrow().get(&pool) {
+            if let Some(state) = self.service.pools.served().get(&pool) {
                 let tables = state.tables.borrow();
                 entry.pool_label.clone_from(&tables.record.label);
                 entry.label = tables.containers.get(&container).and_then(|state| state.record.label.clone());

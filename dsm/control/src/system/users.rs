@@ -61,7 +61,7 @@ impl<E: Env> Keys<E> {
     }
 
     fn keys_of(&self) -> Result<&Session<E>, Refusal> {
-        self.service.session.as_ref().ok_or_else(|| {
+        self.service.leadership.session.as_ref().ok_or_else(|| {
             let text = "this engine is alone, and keeps no list of keys; with mgmt_svc_replicas in its server file it does";
             Refusal::new(Status::INVALID, text)
         })
@@ -69,13 +69,13 @@ impl<E: Env> Keys<E> {
 
     /// Notes that a user is given a key.
     pub async fn user_add(&self, request: &UserAdd, number: u64) -> Result<(), Refusal> {
-        let Some(session) = &self.service.session else { return Ok(()) };
+        let Some(session) = &self.service.leadership.session else { return Ok(()) };
         let known = self.register.users()?.remove(&request.uid).unwrap_or_default();
         let now = self.service.env.clock().wall().0 / 1_000_000_000;
         // Lists tell by the order of both times whether a user has a key.
         let given = if now < known.revoked { known.revoked + 1 } else { now };
         let user = UserEntry { uid: request.uid, given, expires: request.expires, ..known };
-        self.service.change_system_once(number, || self.register.note_user(&user))?;
+        self.service.admission.change_system_once(number, || self.register.note_user(&user))?;
         session.settled().await
     }
 
@@ -91,19 +91,19 @@ impl<E: Env> Keys<E> {
     /// Has no engine let a user in any more with the keys that he has. Returns when that is so.
     pub async fn user_revoke(&self, request: &UserRevoke, number: u64) -> Result<(), Refusal> {
         let session = self.keys_of()?;
-        let until_us = match self.service.system_outcome(number)? {
+        let until_us = match self.service.admission.system_outcome(number)? {
             // Keys that the user has got since then stay good.
             Some(until_us) => until_us,
             None => self.note_revocation(request)?,
         };
-        self.service.log_system_request(number, until_us)?;
+        self.service.admission.log_system_request(number, until_us)?;
         session.settled().await?;
         self.learn_revocations(&BTreeMap::from([(until_us, request.uid)]));
         let clock = self.service.env.clock();
         let ranks = self.register.engines()?;
         // An engine that does not answer serves nobody when its lease has ended.
         let knows = |rank: &u32| match self.roster.engines.borrow().get(rank) {
-            _ if *rank == self.service.config.rank => true,
+            _ if *rank == self.service.leadership.config.rank => true,
             Some(member) => member.revoked_us >= until_us,
             None => self.service.reach.is_out(*rank),
         };
@@ -115,7 +115,7 @@ impl<E: Env> Keys<E> {
 
     /// Revokes the keys of a user. Returns the time of the revocation. The session settles it.
     fn note_revocation(&self, request: &UserRevoke) -> Result<u64, Refusal> {
-        self.service.remove_s3_keys(request.uid, None)?;
+        self.service.s3.remove_keys(request.uid, None)?;
         let mut users = self.register.users()?;
         let wall_us = self.service.env.clock().wall().0 / 1000;
         // Also later than those that a former leader has told to some, and that were never agreed on.
@@ -126,12 +126,14 @@ impl<E: Env> Keys<E> {
         // The serial number of a key is a time, perhaps of before a jump.
         let before_jumps_ms = self
             .service
+            .time
             .clock_log
             .borrow()
             .jumps()
             .map(|(entry, by_ms)| entry.time_ms().saturating_add_signed(-by_ms))
             .max();
-        let latest_ms = self.service.epoch_ms().max(known.given * 1000).max(before_jumps_ms.unwrap_or(0));
+        let latest_ms =
+            self.service.time.epoch_ms().max(known.given * 1000).max(before_jumps_ms.unwrap_or(0));
         let reach_us = match self.service.env.has_defect(LOW_REVOCATION) {
             true => wall_us,
             false => wall_us.max(latest_ms * 1000) + CLOCKS_DIFFER_US,
@@ -149,7 +151,7 @@ impl<E: Env> Keys<E> {
 
     /// Who leads lets nobody in either.
     pub fn learn_revocations(&self, revocations: &BTreeMap<u64, u32>) {
-        if let Some(system) = &self.service.config.system {
+        if let Some(system) = &self.service.leadership.config.system {
             let all = revocations.iter().map(|(until_us, uid)| Revocation { uid: *uid, until_us: *until_us });
             system.revocations.learn(&all.collect::<Vec<_>>());
         }

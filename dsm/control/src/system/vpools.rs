@@ -19,7 +19,7 @@ const VPOOLS_AT_ONCE: usize = 64;
 impl<E: Env> System<E> {
     /// One page of the vpools of a pool.
     pub(super) async fn vpools(&self, request: &VpoolQuery, bytes_max: usize) -> Result<VpoolList, Refusal> {
-        let pool = self.service.pool_named(&request.pool)?;
+        let pool = self.service.pools.named(&request.pool)?;
         let (ids, lost, count) = {
             let tables = pool.tables.borrow();
             let rest = tables.map.targets().iter().skip(request.skip as usize);

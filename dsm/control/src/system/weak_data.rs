@@ -66,7 +66,7 @@ impl<E: Env> WeakData<E> {
     /// One for each pool and code.
     pub fn findings(&self) -> Vec<Finding> {
         let text = |Weakness { pool, code: (data, parity), rd_fac, .. }| {
-            let name = self.service.pools.borrow().get(&pool)?.name();
+            let name = self.service.pools.served().get(&pool)?.name();
             let why = match parity < rd_fac {
                 true => format!(
                     "which has too little parity for rd_fac {rd_fac}; copy it into a container whose class has more, or SX"

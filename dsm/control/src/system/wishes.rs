@@ -20,11 +20,11 @@ pub const EARLY_DRAIN: Defect = Defect::Named("early-drain");
 impl<E: Env> Maintenance<E> {
     /// Takes a wish of an administrator. Returns when replicas have agreed on it.
     pub async fn rebuild(&self, wish: &Rebuild, number: u64) -> Result<(), Refusal> {
-        let Some(session) = &self.service.session else {
+        let Some(session) = &self.service.leadership.session else {
             let text = "this engine is alone, and nobody can take over its storage; that takes a system of several engines";
             return Err(Refusal::new(Status::INVALID, text));
         };
-        self.service.change_system_once(number, || match wish {
+        self.service.admission.change_system_once(number, || match wish {
             Rebuild::Drain(ranks) => self.set_drained(ranks, true),
             Rebuild::Reintegrate(ranks) => self.set_drained(ranks, false),
             Rebuild::Stop(pool) => self.set_stopped(pool, true),
@@ -50,8 +50,8 @@ impl<E: Env> Maintenance<E> {
 
     fn set_stopped(&self, pool: &Name, is_stopped: bool) -> Result<(), Refusal> {
         let ranks: BTreeSet<u32> =
-            self.service.pool_named(pool)?.targets().ids.iter().map(|id| id.rank).collect();
-        let marked = self.list_as_paused(self.service.pool_named(pool)?.uuid, is_stopped)?;
+            self.service.pools.named(pool)?.targets().ids.iter().map(|id| id.rank).collect();
+        let marked = self.list_as_paused(self.service.pools.named(pool)?.uuid, is_stopped)?;
         if is_stopped {
             return ranks
                 .into_iter()
@@ -88,7 +88,7 @@ impl<E: Env> Maintenance<E> {
 
     /// Names a pool that cannot leave an engine, and says what to do.
     pub(super) fn fixed_share(&self, rank: u32) -> Option<String> {
-        let pools = self.service.pools.borrow();
+        let pools = self.service.pools.served();
         let mut fixed = pools.values().filter(|pool| !pool.has_table());
         let name = fixed.find(|pool| pool.tables.borrow().map.targets_of(rank).next().is_some())?.name();
         Some(format!(

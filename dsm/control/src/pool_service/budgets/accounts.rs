@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, iter::once};
 use daos_xstream::Env;
 use uuid::Uuid;
 
-use super::Tally;
+use super::tally::Tally;
 use crate::{
     rdb::{
         Batch, Rdb, Table,

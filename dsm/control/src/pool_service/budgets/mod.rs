@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! accounts.rs  the weights of records, and their payers
-//! requests.rs  an administrator's changes of budgets; reports
 //! tally.rs     bytes by user
 //! ```
 //!
@@ -13,6 +12,8 @@
 //! * The last room of a store is for users who hold little. See [`Room`].
 //! * A user's metadata counts as far as it shares a store: in all pools of a system, and in one pool of a lone engine.
 
+use std::rc::Rc;
+
 use daos_dsm::{
     access::Capabilities,
     rpc::quotas::{QuotaAmount, QuotaLimit, QuotaSubject},
@@ -22,9 +23,11 @@ use daos_xstream::{Defect, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    PoolService,
     command::Command,
-    hard_quotas::Ledger,
+    credits::Recalls,
+    leadership::Leadership,
+    pools::Pools,
+    quotas::Ledger,
     state::{PoolState, Tables},
 };
 use crate::{
@@ -33,7 +36,6 @@ use crate::{
 };
 
 mod accounts;
-mod requests;
 mod tally;
 
 pub use accounts::{Accounts, POOL_ACCOUNT};
@@ -163,11 +165,39 @@ impl<E: Env> PoolState<E> {
         self.accounts.borrow_mut().book(booking);
         Ok(())
     }
+
+    /// The users who pay for metadata of the pool, or have a budget of their own there.
+    pub fn budget_subjects(&self) -> Vec<QuotaSubject> {
+        let (accounts, tables) = (self.accounts.borrow(), self.tables.borrow());
+        accounts.totals.users().map(QuotaSubject::User).chain(tables.budgets.keys().copied()).collect()
+    }
 }
 
-impl<E: Env> PoolService<E> {
+/// Charges each command to the user who pays for its records.
+pub struct Budgets<E: Env> {
+    env: E,
+    leadership: Rc<Leadership<E>>,
+    pools: Rc<Pools<E>>,
+    recalls: Rc<Recalls<E>>,
+}
+
+impl<E: Env> Budgets<E> {
+    pub fn new(
+        env: &E,
+        leadership: &Rc<Leadership<E>>,
+        pools: &Rc<Pools<E>>,
+        recalls: &Rc<Recalls<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            leadership: leadership.clone(),
+            pools: pools.clone(),
+            recalls: recalls.clone(),
+        })
+    }
+
     /// Calls `apply`, which applies `command`, within the budget of its payer. `asking` is the handle of a user's request.
-    pub(super) fn within_budget<T>(
+    pub fn within_budget<T>(
         &self,
         (pool, asking): (&PoolState<E>, Option<Uuid>),
         command: &Command,
@@ -176,14 +206,14 @@ impl<E: Env> PoolService<E> {
         self.check_handle(pool, command)?;
         let Some((account, owner)) = pool.tables.borrow().account_of(command) else { return apply() };
         if !matches!(command, Command::Release { .. } | Command::Owner { .. }) {
-            self.spare_credits(pool)?;
+            self.recalls.spare_credits(pool)?;
         }
         // The request may have waited, and its handle be closed by now. It must not pass for one without a user.
         let user = asking
             .map(|handle| pool.tables.borrow().user_of(handle).ok_or(Status::BAD_HANDLE))
             .transpose()?;
         // Gateways and mounts of administrators act for the owner.
-        let user = user.filter(|uid| !self.is_administrator(*uid));
+        let user = user.filter(|uid| !self.leadership.is_administrator(*uid));
         pool.accounts.borrow_mut().open(POOL_ACCOUNT, pool.tables.borrow().record.ownership.owner.uid);
         let (payer, share) = pool.accounts.borrow().payer(account).unwrap_or((owner, 0));
         let is_free_to_grow = match command {
@@ -205,7 +235,7 @@ impl<E: Env> PoolService<E> {
             }
         }
         let standing = self.standing(pool, user.unwrap_or(payer))?;
-        let owners = self.has_feature_level(3)?.then_some(owners);
+        let owners = self.leadership.has_feature_level(3)?.then_some(owners);
         pool.charge.set(Some(Charge { account, standing, is_free_to_grow, payers, owners }));
         let applied = apply();
         pool.charge.set(None);
@@ -232,20 +262,24 @@ impl<E: Env> PoolService<E> {
             standing.check(more, "end some programs or mounts")?;
         }
         let is_first = standing.handle_bytes < FIRST_HANDLES_BYTES.min(standing.little_bytes);
-        let may_remove = is_first || matches!(command, Command::Connect { .. }) && self.is_administrator(uid);
+        let may_remove =
+            is_first || matches!(command, Command::Connect { .. }) && self.leadership.is_administrator(uid);
         drop(tables);
         let room = if after <= standing.little_bytes {
             Room::ToOpen
         } else {
-            self.spare_credits(pool)?;
+            self.recalls.spare_credits(pool)?;
             Room::ToOpenMany
         };
         pool.rdb.check_room(if may_remove { Room::ToRemove } else { room })
     }
 
     fn standing(&self, pool: &PoolState<E>, uid: u32) -> Result<Standing, Refusal> {
-        let (record_bytes, handle_bytes) = match self.session {
-            Some(_) => (self.index.record_bytes.borrow().of(uid), self.index.handle_bytes.borrow().of(uid)),
+        let (record_bytes, handle_bytes) = match self.leadership.session {
+            Some(_) => (
+                self.pools.index.record_bytes.borrow().of(uid),
+                self.pools.index.handle_bytes.borrow().of(uid),
+            ),
             None => (pool.accounts.borrow().totals.of(uid), pool.tables.borrow().handle_bytes.of(uid)),
         };
         let budget = self.budget(pool, QuotaSubject::User(uid))?;
@@ -260,7 +294,7 @@ impl<E: Env> PoolService<E> {
             (QuotaLimit::AtMost(bytes), _) => Some(bytes),
             (QuotaLimit::Inherited, Some(default)) => self.budget(pool, default)?,
             (QuotaLimit::Inherited, None)
-                if subject == QuotaSubject::DefaultUser && self.has_feature_level(3)? =>
+                if subject == QuotaSubject::DefaultUser && self.leadership.has_feature_level(3)? =>
             {
                 Some(usual_budget(pool.rdb.size()?))
             }
@@ -269,7 +303,7 @@ impl<E: Env> PoolService<E> {
     }
 
     /// Use and budget of a subject.
-    fn metadata_of(&self, pool: &PoolState<E>, subject: QuotaSubject) -> Result<QuotaAmount, Refusal> {
+    pub fn metadata_of(&self, pool: &PoolState<E>, subject: QuotaSubject) -> Result<QuotaAmount, Refusal> {
         let used = match subject {
             QuotaSubject::User(uid) => self.standing(pool, uid)?.used(),
             _ => 0,

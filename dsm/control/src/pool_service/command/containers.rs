@@ -18,7 +18,8 @@ use uuid::Uuid;
 
 use crate::{
     pool_service::{
-        limits::{Limits, one_more},
+        Limits,
+        limits::one_more,
         state::{ContainerState, Destruction, PoolState, Tables},
     },
     rdb::{

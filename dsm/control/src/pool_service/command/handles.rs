@@ -12,9 +12,9 @@ use uuid::Uuid;
 use super::{Open, unless_timed};
 use crate::{
     pool_service::{
-        limits::{Limits, one_more},
-        permissions::{access_denied, open_denied},
-        state::{OpenHandle, PoolState, Tables},
+        Limits,
+        limits::one_more,
+        state::{OpenHandle, PoolState, Tables, access_denied, open_denied},
     },
     rdb::Batch,
     refusal::Refusal,

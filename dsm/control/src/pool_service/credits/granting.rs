@@ -20,10 +20,13 @@ use daos_dsm::{
 use daos_xstream::{Clock, Env, Time, rpc::Status, timeout};
 use uuid::Uuid;
 
-use super::book::{CreditRecord, Margins};
+use super::{
+    Credits,
+    book::{CreditRecord, Margins},
+};
 use crate::{
     pool_service::{
-        Ask, PoolService,
+        Ask,
         command::Command,
         state::{PoolState, Tables},
     },
@@ -34,8 +37,6 @@ use crate::{
 /// The least time between two rounds that look for more room, and the same in a pool of many vpools.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const ROUND_INTERVAL_WIDE: Duration = Duration::from_secs(10);
-/// Requests that wait for news, at most. Further ones are answered at once, so they leave the leader's places to other requests.
-pub(in crate::pool_service) const POLLS_MAX: usize = 1024;
 /// No smaller credit is granted.
 const CREDIT_BYTES_MIN: u64 = 64 << 10;
 
@@ -73,17 +74,17 @@ impl Tables {
     }
 }
 
-impl<E: Env> PoolService<E> {
+impl<E: Env> Credits<E> {
     /// Answers [`CREDIT`](daos_dsm::rpc::container::CREDIT).
-    pub(in crate::pool_service) async fn credit(&self, ask: &Ask<E>) -> Result<CreditReply, Refusal> {
-        if !self.has_feature_level(3)? {
+    pub async fn serve(&self, ask: &Ask<E>) -> Result<CreditReply, Refusal> {
+        if !self.leadership.has_feature_level(3)? {
             return Err(Refusal::new(
                 Status::NO_SUCH_PROCEDURE,
                 "credits need the new release on all engines",
             ));
         }
         let (CreditRequest { number, verb }, handle) = (ask.body()?, ask.handle);
-        let (pool, container) = self.open_container(ask, Capabilities::WRITE)?;
+        let (pool, container) = self.pools.open_container(ask, Capabilities::WRITE)?;
         if pool.tables.borrow_mut().container(container)?.settings.kind != ContainerKind::Timed {
             return Err(Refusal::new(Status::INVALID, "only a timed container has credits"));
         }
@@ -106,16 +107,16 @@ impl<E: Env> PoolService<E> {
                 true
             }
             CreditVerb::Release => {
-                self.apply(&pool, &Command::Credit { handle, record: None })?;
+                self.commands.apply(&pool, &Command::Credit { handle, record: None })?;
                 false
             }
         };
         if pool.tables.borrow().has_unchecked_credits() {
-            self.credits_due.notify_one();
+            self.recalls.due.notify_one();
         }
         let news = pool.tables.borrow().credits.news_of(handle).filter(|_| waits);
         if let Some(news) = news
-            && let Some(_place) = self.credit_polls.try_acquire()
+            && let Some(_place) = self.polls.try_acquire()
         {
             let _ = timeout(self.env.clock(), self.env.clock().now() + POLL, news.notified()).await;
         }
@@ -163,10 +164,31 @@ impl<E: Env> PoolService<E> {
             return Ok(());
         }
         let record = Some(CreditRecord { container, uid, bytes, number });
-        match self.apply(pool, &Command::Credit { handle, record }) {
+        match self.commands.apply(pool, &Command::Credit { handle, record }) {
             Err(refusal) if refusal.status == Status::NO_SPACE => Ok(()),
             applied => applied.map(drop),
         }
+    }
+
+    /// Counts a container that has a quota, and shares its room again, unless that was done lately. A failure only means less credit.
+    async fn count_for_credit(&self, pool: &PoolState<E>, container: Uuid) {
+        let Ok(sharing) = pool.tables.borrow_mut().container(container).map(|state| state.sharing.clone())
+        else {
+            return;
+        };
+        let (_one, now) = (sharing.counting_for_credit.acquire().await, self.env.clock().now());
+        if !pool.tables.borrow().is_round_due(sharing.counted_for_credit.get(), now) {
+            return;
+        }
+        sharing.counted_for_credit.set(Some(now));
+        let is_hard = pool.tables.borrow().room_under_hard_quotas(container).is_some();
+        let _ = match is_hard {
+            true => {
+                let nothing = Cost { bytes: 0, purpose: Purpose::Write };
+                self.quotas.renew_allowances(pool, container, u32::MAX, Some(nothing)).await
+            }
+            false => self.quotas.earmark_own_quota(pool, container).await,
+        };
     }
 
     /// Has all vpools keep half of their room, unless they were asked lately. Recalls all credits if the margins do not cover them.
@@ -197,28 +219,7 @@ impl<E: Env> PoolService<E> {
         credits.margins.vpools = vpools;
         if credits.kept(vpools) < Some(credits.total()) {
             credits.recall_all();
-            self.credits_due.notify_one();
+            self.recalls.due.notify_one();
         }
-    }
-
-    /// Counts a container that has a quota, and shares its room again, unless that was done lately. A failure only means less credit.
-    async fn count_for_credit(&self, pool: &PoolState<E>, container: Uuid) {
-        let Ok(sharing) = pool.tables.borrow_mut().container(container).map(|state| state.sharing.clone())
-        else {
-            return;
-        };
-        let (_one, now) = (sharing.counting_for_credit.acquire().await, self.env.clock().now());
-        if !pool.tables.borrow().is_round_due(sharing.counted_for_credit.get(), now) {
-            return;
-        }
-        sharing.counted_for_credit.set(Some(now));
-        let is_hard = pool.tables.borrow().room_under_hard_quotas(container).is_some();
-        let _ = match is_hard {
-            true => {
-                let nothing = Cost { bytes: 0, purpose: Purpose::Write };
-                self.renew_allowances(pool, container, u32::MAX, Some(nothing)).await
-            }
-            false => self.earmark_own_quota(pool, container).await,
-        };
     }
 }

@@ -3,16 +3,61 @@
 //! ```text
 //! book.rs      the credits of a pool, and how much its vpools keep free
 //! granting.rs  the requests of holders; where the room for a new credit comes from
-//! recall.rs    the questions of vpools that lack room; recalls, and the eviction of holders that do not comply
+//! holders.rs   draws; the eviction of holders that do not comply with a recall
+//! recall.rs    recalls, for changes that lack room
 //! ```
 //!
 //! `docs/dev/decisions/credits.md` has the reasons.
 
+use std::rc::Rc;
+
+use daos_xstream::{Env, sync::Semaphore};
+
+use super::{command::Commands, handles::Handles, leadership::Leadership, pools::Pools, quotas::Quotas};
+
 mod book;
 mod granting;
+mod holders;
 mod recall;
 
 pub use book::{Book, CreditRecord, Embargo};
-pub(super) use granting::POLLS_MAX;
-pub use recall::Drained;
-pub(super) use recall::{for_vpool, recalling, to_keep};
+pub use recall::{Drained, Recalls, for_vpool, recalling, to_keep};
+
+/// Requests that wait for news, at most. Further ones are answered at once, so they leave the leader's places to other requests.
+const POLLS_MAX: usize = 1024;
+
+/// Grants credits, and watches their holders.
+pub struct Credits<E: Env> {
+    env: E,
+    leadership: Rc<Leadership<E>>,
+    pools: Rc<Pools<E>>,
+    recalls: Rc<Recalls<E>>,
+    commands: Rc<Commands<E>>,
+    handles: Rc<Handles<E>>,
+    quotas: Rc<Quotas<E>>,
+    /// The places of requests that wait for news of a credit.
+    polls: Rc<Semaphore>,
+}
+
+impl<E: Env> Credits<E> {
+    pub fn new(
+        env: &E,
+        leadership: &Rc<Leadership<E>>,
+        pools: &Rc<Pools<E>>,
+        recalls: &Rc<Recalls<E>>,
+        commands: &Rc<Commands<E>>,
+        handles: &Rc<Handles<E>>,
+        quotas: &Rc<Quotas<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: env.clone(),
+            leadership: leadership.clone(),
+            pools: pools.clone(),
+            recalls: recalls.clone(),
+            commands: commands.clone(),
+            handles: handles.clone(),
+            quotas: quotas.clone(),
+            polls: Semaphore::new(POLLS_MAX),
+        })
+    }
+}

@@ -1,23 +1,19 @@
-//! Vpools that lack room, recalls of credits, and the eviction of holders that do not comply.
+//! Recalls of credits, for vpools, quotas and records that lack room.
 //!
 //! # Invariants
 //!
 //! * No change is refused for good while a credit holds room that it needs. It is told to try again, and the credit is recalled.
 //! * No question of a vpool waits for a recall. The holder's own changes may wait behind that question.
-//! * A credit ends by its holder, or after its handle is revoked. Time counts against a holder only while all vpools are served.
 
 use std::{rc::Rc, time::Duration};
 
-use daos_dsm::{
-    alias::alias_of,
-    rpc::{credits::Draw, quotas::QuotaSubject, target::Order},
-};
-use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
+use daos_dsm::rpc::quotas::QuotaSubject;
+use daos_xstream::{Clock, Env, rpc::Status, sync::Notify, timeout};
 use uuid::Uuid;
 
-use super::{Book, Embargo, book::Drawing};
+use super::book::{Book, Embargo};
 use crate::{
-    pool_service::{PoolService, command::Command, state::PoolState},
+    pool_service::{leadership::Leadership, state::PoolState},
     quota_canaries::FORGOTTEN_CREDIT,
     refusal::Refusal,
 };
@@ -26,7 +22,6 @@ use crate::{
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// What one command may take of a vpool, with new chunks of the heap.
 const COMMAND_BYTES_MAX: u64 = 512 << 10;
-const SECOND: Duration = Duration::from_secs(1);
 
 /// While this is kept, some containers have no credit and get none.
 pub struct Drained(Rc<Embargo>);
@@ -38,7 +33,7 @@ impl Drop for Drained {
 }
 
 /// What a change is told that has to wait for a recall.
-pub(in crate::pool_service) fn recalling() -> Refusal {
+pub fn recalling() -> Refusal {
     Refusal::new(
         Status::TRY_AGAIN,
         "room is short, and mounts are storing the changes that they have gathered",
@@ -47,26 +42,34 @@ pub(in crate::pool_service) fn recalling() -> Refusal {
 
 /// The refusal of a vpool's question. Another engine repeats a question after TRY_AGAIN, and its gathered changes would wait for
 /// their own recall. So a recall travels as IN_USE.
-pub(in crate::pool_service) fn for_vpool(refusal: Refusal) -> Refusal {
+pub fn for_vpool(refusal: Refusal) -> Refusal {
     if refusal == recalling() { Refusal::new(Status::IN_USE, refusal.message) } else { refusal }
 }
 
 /// What to keep for `credited` bytes of credits where `room` is free: half of that, and the credits in any case.
 /// `None`: they leave too little for other changes.
-pub(in crate::pool_service) fn to_keep(credited: u64, room: u64) -> Option<u64> {
+pub fn to_keep(credited: u64, room: u64) -> Option<u64> {
     match credited {
         0 => Some(0),
         _ => (credited <= room / 4 * 3).then_some(credited.max(room / 2)),
     }
 }
 
-impl<E: Env> PoolService<E> {
+/// Takes credits back for changes that need their room. [`Credits`](super::Credits) evicts the holders that do not comply.
+pub struct Recalls<E: Env> {
+    env: E,
+    leadership: Rc<Leadership<E>>,
+    /// Told when a credit is recalled, or rests on margins that this leader has not seen.
+    pub(super) due: Notify,
+}
+
+impl<E: Env> Recalls<E> {
+    pub fn new(env: &E, leadership: &Rc<Leadership<E>>) -> Rc<Self> {
+        Rc::new(Self { env: env.clone(), leadership: leadership.clone(), due: Notify::new() })
+    }
+
     /// Answers [`Question::Margin`](daos_dsm::rpc::target::Question::Margin).
-    pub(in crate::pool_service) async fn lower_margin(
-        &self,
-        pool: &PoolState<E>,
-        room: u64,
-    ) -> Result<u64, Refusal> {
+    pub async fn lower_margin(&self, pool: &PoolState<E>, room: u64) -> Result<u64, Refusal> {
         let margin = {
             let credits = &mut pool.tables.borrow_mut().credits;
             let Some(margin) = to_keep(credits.total(), room) else {
@@ -77,12 +80,12 @@ impl<E: Env> PoolService<E> {
             margin
         };
         // Another leader may have granted more.
-        self.leads_still().await?;
+        self.leadership.leads_still().await?;
         Ok(margin)
     }
 
     /// Before records grow. On a lone engine they take the room of a vpool, which may be kept for credits.
-    pub(in crate::pool_service) fn spare_credits(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
+    pub fn spare_credits(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
         let Some(room) = pool.rdb.room_beside_data()? else { return Ok(()) };
         let (room, credits) = (room.saturating_sub(COMMAND_BYTES_MAX), &mut pool.tables.borrow_mut().credits);
         if room < credits.total() {
@@ -96,39 +99,12 @@ impl<E: Env> PoolService<E> {
     fn recall_all(&self, credits: &mut Book) -> Refusal {
         credits.recall_all();
         credits.embargo.prolong(self.env.clock().now());
-        self.credits_due.notify_one();
+        self.due.notify_one();
         recalling()
     }
 
-    /// Answers [`Question::Draw`](daos_dsm::rpc::target::Question::Draw).
-    pub(in crate::pool_service) async fn draw(
-        &self,
-        pool: &PoolState<E>,
-        handle: Uuid,
-        draw: Draw,
-        insists: bool,
-    ) -> Result<bool, Refusal> {
-        let drawing = pool.tables.borrow_mut().credits.draw(handle, draw);
-        match drawing {
-            Drawing::Paid => Ok(true),
-            _ if !insists => Ok(false),
-            Drawing::NoCredit => self.leads_still().await.map(|()| false),
-            Drawing::NotStopped => {
-                pool.tables.borrow_mut().credits.recall(handle);
-                self.credits_due.notify_one();
-                Err(recalling())
-            }
-            // It must not hold up the recall that its own change waits for.
-            Drawing::TooMuch => {
-                tracing::warn!(handle = %alias_of(handle), pool = %pool.uuid, "a client has gathered more than its credit");
-                self.apply(pool, &Command::Credit { handle, record: None })?;
-                Err(recalling())
-            }
-        }
-    }
-
     /// Recalls the credits of some containers. False: they have none.
-    pub(in crate::pool_service) fn recall_credits(&self, pool: &PoolState<E>, containers: &[Uuid]) -> bool {
+    fn recall_credits(&self, pool: &PoolState<E>, containers: &[Uuid]) -> bool {
         let (tables, mut has_any) = (&mut *pool.tables.borrow_mut(), false);
         for container in containers {
             let state =
@@ -139,17 +115,13 @@ impl<E: Env> PoolService<E> {
             }
         }
         if has_any {
-            self.credits_due.notify_one();
+            self.due.notify_one();
         }
         has_any
     }
 
     /// The same for a change that finds no room under a quota of these containers. Their next questions are refused at once.
-    pub(in crate::pool_service) fn recall_for_quota(
-        &self,
-        pool: &PoolState<E>,
-        containers: &[Uuid],
-    ) -> Result<(), Refusal> {
+    pub fn recall_for_quota(&self, pool: &PoolState<E>, containers: &[Uuid]) -> Result<(), Refusal> {
         if self.env.has_defect(FORGOTTEN_CREDIT) || !self.recall_credits(pool, containers) {
             return Ok(());
         }
@@ -161,11 +133,7 @@ impl<E: Env> PoolService<E> {
     }
 
     /// Returns when mounts have stored all that they had gathered under the quota of a subject.
-    pub(in crate::pool_service) async fn drain_credits(
-        &self,
-        pool: &PoolState<E>,
-        subject: QuotaSubject,
-    ) -> Result<Drained, Refusal> {
+    pub async fn drain(&self, pool: &PoolState<E>, subject: QuotaSubject) -> Result<Drained, Refusal> {
         let embargo = match subject {
             QuotaSubject::Container(uuid) => {
                 pool.tables.borrow_mut().container(uuid)?.sharing.embargo.clone()
@@ -189,39 +157,5 @@ impl<E: Env> PoolService<E> {
             return Err(Refusal::new(Status::TRY_AGAIN, "a mount has not stored its changes yet"));
         }
         Ok(drained)
-    }
-
-    /// Evicts, for ever, the holders that do not comply with a recall. Checks the margins that a former leader has ordered.
-    pub async fn watch_credits(&self) {
-        let is_due = |pool: &&Rc<PoolState<E>>| {
-            let tables = pool.tables.borrow();
-            tables.credits.has_recalls() || tables.has_unchecked_credits()
-        };
-        loop {
-            let pools: Vec<_> = self.pools.borrow().values().filter(is_due).cloned().collect();
-            if pools.is_empty() {
-                self.credits_due.notified().await;
-            }
-            join_all(pools.iter().map(|pool| self.watch_for_a_second(pool))).await;
-        }
-    }
-
-    async fn watch_for_a_second(&self, pool: &Rc<PoolState<E>>) {
-        if pool.tables.borrow().has_unchecked_credits() {
-            self.renew_margins(pool).await;
-        }
-        let mut recalled = pool.tables.borrow().credits.recalled();
-        self.env.clock().sleep_until(self.env.clock().now() + SECOND).await;
-        recalled.retain(|handle| pool.tables.borrow().credits.reply(*handle).is_recalled);
-        if recalled.is_empty() || !pool.targets().tell_those_there(Order::EpochNow).await.unwrap_or(false) {
-            return;
-        }
-        recalled.retain(|handle| pool.tables.borrow_mut().credits.count_second(*handle));
-        let evict = async |handle: Uuid| {
-            tracing::warn!(handle = %alias_of(handle), pool = %pool.uuid, "evicting a handle whose mount does not give its credit back");
-            // A failure is repeated after the next second.
-            let _ = Box::pin(self.close(pool, handle)).await;
-        };
-        join_all(recalled.into_iter().map(evict)).await;
     }
 }

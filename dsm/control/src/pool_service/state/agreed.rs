@@ -1,26 +1,35 @@
 //! A pool whose metadata replicas agree on: it outlives the engine that leads them.
 
-use std::{cell::RefCell, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_dsm::{
-    access::{Acl, Identity, Ownership, User},
+    access::{Acl, Capabilities, Identity, Ownership, User},
+    pool_map::PoolMap,
     rpc::control::{ContainerKind, History, PropertiesSet},
 };
-use daos_types::Epoch;
+use daos_types::{Cookie, Epoch};
 use daos_vos::MediaKind;
 use daos_xstream::{
-    Clock,
+    Clock, Env,
     rpc::{Endpoint, EndpointConfig},
 };
 use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
+use uuid::Uuid;
 
-use super::*;
+use super::{ContainerState, PoolState};
 use crate::{
     pool_service::{
-        Limits,
+        Limits, Reach,
         command::{Command, Open},
     },
-    rdb::group::{Carrier, Founding, Group, Session, open},
+    rdb::{
+        Batch, Rdb, Table,
+        group::{Carrier, Founding, Group, Session, open},
+        records::{
+            self, ContainerRecord, ContainerSettings, HandleFlags, PoolHandleRecord, PoolRecord,
+            SnapshotRecord, StoredProperties,
+        },
+    },
 };
 
 const POOL: Uuid = Uuid::from_u128(5);

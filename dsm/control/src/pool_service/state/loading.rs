@@ -13,15 +13,14 @@ use daos_types::Epoch;
 use daos_xstream::{Env, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{ContainerState, Destruction, OpenHandle, Owner, PoolState, Tables, incomplete};
+use super::{ContainerState, Destruction, OpenHandle, Owner, PoolState, Tables, incomplete, map_records};
 use crate::{
     pool_service::{
         Reach,
+        admission::Calls,
         budgets::{Accounts, POOL_ACCOUNT},
-        calls::Calls,
         credits::Book,
-        map_records,
-        old_clients::WAITED_FOR,
+        handles::WAITED_FOR,
     },
     rdb::{
         Batch, Rdb, Table, is_reserved,

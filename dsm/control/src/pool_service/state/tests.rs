@@ -1,15 +1,25 @@
 //! What it costs to open a pool, and to destroy one of its containers.
 
 use daos_dsm::{
-    access::{Identity, User},
-    epochs::ContainerHce,
-    pool_map::{NewTarget, TargetId},
+    access::{Capabilities, Identity, User},
+    epochs::{ContainerEpochs, ContainerHce},
+    pool_map::{NewTarget, PoolMap, TargetId},
+    rpc::control::{Label, Name},
 };
 use daos_types::{Cookie, Epoch};
 use daos_vos::{MediaKind, PageCache, Pool, PoolOptions};
+use daos_xstream::Time;
 use daos_xstream_sim::{Config, Loss, SimEnv, Simulation};
+use uuid::Uuid;
 
-use super::*;
+use super::PoolState;
+use crate::{
+    pool_service::Reach,
+    rdb::{
+        Batch, Rdb, Table,
+        records::{self, ContainerRecord, HandleFlags, HandleRecord, Kind, PoolHandleRecord, PoolRecord},
+    },
+};
 
 /// Handles and snapshots of every container.
 const HANDLES: u64 = 1;

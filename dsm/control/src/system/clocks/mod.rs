@@ -66,12 +66,12 @@ impl<E: Env> Clocks<E> {
     /// Sets the epochs of new services. They go on from `running` if engines still have the last leader's, and lie beyond `newest`.
     pub async fn begin(&self, running: Option<u64>, newest: Epoch) -> Result<(), Refusal> {
         let stored_ms = match self.load().await {
-            Err(_) if self.service.session.is_none() => None,
+            Err(_) if self.service.leadership.session.is_none() => None,
             loaded => loaded?,
         };
-        self.service.ahead.set(running.unwrap_or(0));
+        self.service.time.ahead.set(running.unwrap_or(0));
         // A leader may have stored a start, and have ended before any engine heard of it.
-        if running.is_none() || Some(self.service.epoch_ms() + SKEW_MS) < stored_ms {
+        if running.is_none() || Some(self.service.time.epoch_ms() + SKEW_MS) < stored_ms {
             self.start(stored_ms, newest).await;
         }
         self.store_or_warn().await;
@@ -80,22 +80,23 @@ impl<E: Env> Clocks<E> {
 
     /// The record as a system of several engines has it.
     pub fn export(&self) -> Batch {
-        Record { seen_ms: self.service.epoch_ms(), log: self.service.clock_log.borrow().clone() }.batch()
+        Record { seen_ms: self.service.time.epoch_ms(), log: self.service.time.clock_log.borrow().clone() }
+            .batch()
     }
 
     /// Takes the stored log, and returns the stored epoch.
     async fn load(&self) -> Result<Option<u64>, Refusal> {
         let record = Record::load(&self.service).await;
-        self.service.is_clock_log_unread.set(record.is_err());
+        self.service.time.is_clock_log_unread.set(record.is_err());
         Ok(record?.map(|Record { seen_ms, log }| {
-            self.service.clock_log.replace(log);
+            self.service.time.clock_log.replace(log);
             seen_ms
         }))
     }
 
     /// Chooses the first epoch after a stop of all engines.
     async fn start(&self, stored_ms: Option<u64>, newest: Epoch) {
-        let (env, offset_ms) = (&self.service.env, self.service.clock_log.borrow().offset_ms());
+        let (env, offset_ms) = (&self.service.env, self.service.time.clock_log.borrow().offset_ms());
         let known_ms = stored_ms.max((newest != Epoch::ZERO).then_some(newest.0));
         let readings = self.readings().await;
         let wall_ms = self.agreed_ms(&readings, known_ms.map(|known| known.saturating_add_signed(offset_ms)));
@@ -104,11 +105,11 @@ impl<E: Env> Clocks<E> {
         let seen_ms = known_ms.or(event_ms.map(|at_ms| at_ms.min(wall_ms))).unwrap_or(wall_ms);
         let ceiling_ms = seen_ms + if env.has_defect(NO_CEILING) { 0 } else { CEILING_MS };
         let (first_ms, entry) = rules::start(seen_ms, ceiling_ms, offset_ms, wall_ms);
-        self.service.ahead.set(ahead_for(env.clock().now(), first_ms, newest));
+        self.service.time.ahead.set(ahead_for(env.clock().now(), first_ms, newest));
         if let Some(mut entry) = entry {
             // Without a record, a long pause may be one in which the system was only idle. Leaders of release 0.2.0 keep none.
-            let is_kept =
-                self.service.session.is_none() || self.service.has_feature_level(2).unwrap_or(false);
+            let is_kept = self.service.leadership.session.is_none()
+                || self.service.leadership.has_feature_level(2).unwrap_or(false);
             entry.is_reported &= stored_ms.is_some() && is_kept || wall_ms < seen_ms;
             self.note(entry);
         }
@@ -119,19 +120,19 @@ impl<E: Env> Clocks<E> {
         let clock = self.service.env.clock();
         loop {
             clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
-            if self.service.is_clock_log_unread.get() && self.load().await.is_err() {
+            if self.service.time.is_clock_log_unread.get() && self.load().await.is_err() {
                 continue;
             }
-            let now_ms = self.service.epoch_ms();
+            let now_ms = self.service.time.epoch_ms();
             let is_recent = |(entry, _): (Break, i64)| entry.is_reported && now_ms < entry.from + DAY_MS;
-            let is_in_doubt = self.service.clock_log.borrow().jumps().any(is_recent);
+            let is_in_doubt = self.service.time.clock_log.borrow().jumps().any(is_recent);
             let is_due =
                 now_ms >= self.stored_ms.get() + if is_in_doubt { STORE_IN_DOUBT_MS } else { STORE_EVERY_MS };
             if is_due {
                 self.store_or_warn().await;
             }
             let own_ms = clock.wall().0 / 1_000_000;
-            if is_due || own_ms.abs_diff(self.service.time_of_day_ms()) >= SKEW_MS {
+            if is_due || own_ms.abs_diff(self.service.time.time_of_day_ms()) >= SKEW_MS {
                 self.follow().await;
             }
         }
@@ -145,7 +146,7 @@ impl<E: Env> Clocks<E> {
             None => BTreeMap::new(),
         };
         readings.insert(
-            self.service.config.rank,
+            self.service.leadership.config.rank,
             difference(env.clock().wall().0 / 1_000_000, self.monotonic_ms()),
         );
         readings
@@ -157,7 +158,7 @@ impl<E: Env> Clocks<E> {
 
     /// The time of day by most clocks. This engine's own reading is the most exact one, if it is among them.
     fn agreed_ms(&self, readings: &BTreeMap<u32, i64>, expected_ms: Option<u64>) -> u64 {
-        let (own, now_ms) = (readings[&self.service.config.rank], self.monotonic_ms());
+        let (own, now_ms) = (readings[&self.service.leadership.config.rank], self.monotonic_ms());
         let expected = expected_ms.map_or(own, |expected_ms| difference(expected_ms, now_ms));
         let median = rules::median(readings.values().copied().collect(), expected);
         let takes_own = own.abs_diff(median) < SKEW_MS / 2 || self.service.env.has_defect(LEADERS_CLOCK);
@@ -167,7 +168,7 @@ impl<E: Env> Clocks<E> {
     /// Notes a break if most clocks have left the system's time. Returns how far each is ahead of that afterwards.
     async fn follow(&self) -> Vec<(u32, i64)> {
         let readings = self.readings().await;
-        let (now_ms, time_ms) = (self.service.epoch_ms(), self.service.time_of_day_ms());
+        let (now_ms, time_ms) = (self.service.time.epoch_ms(), self.service.time.time_of_day_ms());
         let wall_ms = self.agreed_ms(&readings, Some(time_ms));
         let replicas = self.roster.replica_count().max(1) as usize;
         if readings.len() <= replicas / 2 {
@@ -182,27 +183,29 @@ impl<E: Env> Clocks<E> {
             });
             self.store_or_warn().await;
         }
-        let system = difference(self.service.time_of_day_ms(), self.monotonic_ms());
+        let system = difference(self.service.time.time_of_day_ms(), self.monotonic_ms());
         readings.into_iter().map(|(rank, reading)| (rank, reading.saturating_sub(system))).collect()
     }
 
     fn note(&self, entry: Break) {
-        self.service.note_break(entry);
-        let jump = self.service.clock_log.borrow().jumps().next_back();
+        self.service.time.note_break(entry);
+        let jump = self.service.time.clock_log.borrow().jumps().next_back();
         if let Some(jump) = jump.filter(|_| entry.is_reported) {
-            self.roster.notify(self.service.config.rank, "ClockJumped", &describe(jump));
+            self.roster.notify(self.service.leadership.config.rank, "ClockJumped", &describe(jump));
         }
     }
 
     async fn store(&self) -> Result<(), Refusal> {
-        if self.service.is_clock_log_unread.get() {
+        if self.service.time.is_clock_log_unread.get() {
             return Err(Refusal::new(Status::MEDIA_FAILED, unread_text()));
         }
         while self.is_storing.replace(true) {
             self.stored.notified().await;
         }
-        let record =
-            Record { seen_ms: self.service.epoch_ms(), log: self.service.clock_log.borrow().clone() };
+        let record = Record {
+            seen_ms: self.service.time.epoch_ms(),
+            log: self.service.time.clock_log.borrow().clone(),
+        };
         self.stored_ms.set(record.seen_ms);
         let outcome = record.store(&self.service).await;
         self.is_storing.set(false);
@@ -229,10 +232,10 @@ impl<E: Env> Clocks<E> {
                 distance(by_ms)
             ))
         });
-        let log = self.service.clock_log.borrow();
+        let log = self.service.time.clock_log.borrow();
         let jumps = log.jumps().rev().filter(|(entry, _)| entry.is_reported).take(JUMPS_NAMED);
         let remedy = "when the clocks are right, dmg system set-time ends this warning";
-        let unread = self.service.is_clock_log_unread.get().then(|| Finding::fault(&unread_text()));
+        let unread = self.service.time.is_clock_log_unread.get().then(|| Finding::fault(&unread_text()));
         apart
             .chain(unread)
             .chain(jumps.map(|jump| Finding::warning(&format!("{}; {remedy}", describe(jump)))))
@@ -242,7 +245,7 @@ impl<E: Env> Clocks<E> {
     /// Takes the engines' clocks for right, if the administrator's agrees. Returns the time of day.
     pub async fn set_time(&self, callers_ms: u64) -> Result<u64, Refusal> {
         self.follow().await;
-        let time_ms = self.service.time_of_day_ms();
+        let time_ms = self.service.time.time_of_day_ms();
         if time_ms.abs_diff(callers_ms) >= JUMP_MS {
             let text = format!(
                 "the system's time is {}, and this machine's {}; set the clocks that are wrong first",
@@ -251,7 +254,7 @@ impl<E: Env> Clocks<E> {
             );
             return Err(Refusal::new(Status::INVALID, text));
         }
-        self.service.clock_log.borrow_mut().confirm();
+        self.service.time.clock_log.borrow_mut().confirm();
         self.store().await.map(|()| time_ms)
     }
 }

@@ -31,7 +31,7 @@ pub struct Record {
 impl Record {
     /// The stored one. A lone engine starts without it if its file is damaged.
     pub async fn load<E: Env>(service: &PoolService<E>) -> Result<Option<Self>, Refusal> {
-        if let Some(session) = &service.session {
+        if let Some(session) = &service.leadership.session {
             let Some(bytes) = session.get(Uuid::nil(), Table::Main, KEY)? else { return Ok(None) };
             return Ok(Some(decode(&bytes)?));
         }
@@ -69,7 +69,7 @@ impl Record {
 
     /// Stores it. A session settles it before it gives the next lease or answer.
     pub async fn store<E: Env>(&self, service: &PoolService<E>) -> Result<(), Refusal> {
-        if let Some(session) = &service.session {
+        if let Some(session) = &service.leadership.session {
             return session.submit(Uuid::nil(), self.batch());
         }
         let mut body = encode(self);

@@ -104,7 +104,7 @@ impl<E: Env> Roster<E> {
 
     /// What an engine has of the metadata.
     pub fn replica_of(&self, rank: u32) -> ReplicaState {
-        let Some(session) = &self.service.session else { return ReplicaState::Votes };
+        let Some(session) = &self.service.leadership.session else { return ReplicaState::Votes };
         let is_there = |replica: &u64| self.is_replica_at(*replica, rank);
         match self.has_seat(rank) {
             true if session.voters().iter().any(is_there) => ReplicaState::Votes,
@@ -122,7 +122,7 @@ impl<E: Env> Roster<E> {
 
     /// The engines that run, and whose replica counts as a voter but has long been silent.
     pub fn silent_seats(&self) -> Vec<u32> {
-        let Some(session) = &self.service.session else { return Vec::new() };
+        let Some(session) = &self.service.leadership.session else { return Vec::new() };
         let (silent, now) = (session.silent_voters(SILENCE_MAX), self.service.env.clock().now());
         let (engines, mut ranks) = (self.engines.borrow(), self.wanted_seats());
         ranks.retain(|rank| {
@@ -148,7 +148,7 @@ impl<E: Env> Roster<E> {
             (None, None) => return self.register.check_replicas(self.founders()),
         };
         let (contacts, rank, replica) =
-            (&mut record.contacts, self.service.config.rank, Some(session.number()));
+            (&mut record.contacts, self.service.leadership.config.rank, Some(session.number()));
         if contacts.generation < session.generation() {
             (contacts.generation, record.last_number) =
                 (session.generation(), numbers::floor(session.generation()));
@@ -174,12 +174,13 @@ impl<E: Env> Roster<E> {
     }
 
     fn founders(&self) -> u32 {
-        self.service.config.system.as_ref().map_or(0, |system| system.replicas.len() as u32)
+        self.service.leadership.config.system.as_ref().map_or(0, |system| system.replicas.len() as u32)
     }
 
     fn of_several(&self) -> Result<(&Session<E>, &SystemConfig), Refusal> {
         let text = "this engine is alone; give it a secret_file, name only it in mgmt_svc_replicas, and restart it, so that others can join; this cannot be undone";
-        let both = self.service.session.as_ref().zip(self.service.config.system.as_ref());
+        let both =
+            self.service.leadership.session.as_ref().zip(self.service.leadership.config.system.as_ref());
         both.ok_or_else(|| Refusal::new(Status::INVALID, text))
     }
 

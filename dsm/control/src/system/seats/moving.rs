@@ -35,7 +35,7 @@ impl<E: Env> Roster<E> {
         if self.is_seated() && !self.seats.is_kept.replace(true) {
             let roster = self.clone();
             self.service.env.scheduler().spawn(Class::Service, "keep the seats", async move {
-                let _ = race(roster.service.over(), roster.move_replicas()).await;
+                let _ = race(roster.service.leadership.over(), roster.move_replicas()).await;
             });
         }
     }
@@ -84,7 +84,7 @@ impl<E: Env> Roster<E> {
                 };
             }
             // Clients of release 0.2.0 call only the engines of their file.
-            Step::Done if self.service.config.rank >= record.contacts.founders => {
+            Step::Done if self.service.leadership.config.rank >= record.contacts.founders => {
                 let (engines, now) = (self.engines.borrow(), self.service.env.clock().now());
                 for seat in self.running_founders(session, &record) {
                     if let Some(member) = engines.get(&seat.rank)
@@ -180,7 +180,7 @@ impl<E: Env> Roster<E> {
 
     /// What `dmg system check` says of the seats.
     pub fn seat_findings(&self) -> Option<Finding> {
-        let (session, record) = (self.service.session.as_ref()?, self.seat_record().ok()?);
+        let (session, record) = (self.service.leadership.session.as_ref()?, self.seat_record().ok()?);
         let seats = self.views(session, &record);
         let late: Vec<u32> =
             seats.iter().filter(|seat| seat.is_wanted && !seat.runs).map(|seat| seat.rank).collect();

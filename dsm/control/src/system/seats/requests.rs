@@ -31,7 +31,7 @@ impl<E: Env> Roster<E> {
     ) -> Result<SeatProgress, Refusal> {
         let (session, _) = self.of_several()?;
         if let Some(ranks) = ranks {
-            self.service.change_system_once(request, || self.want_seats(ranks))?;
+            self.service.admission.change_system_once(request, || self.want_seats(ranks))?;
             self.keep_seats();
         }
         let (wanted, (version, since)) = (self.wanted_seats(), self.seats.published.get());
@@ -54,7 +54,7 @@ impl<E: Env> Roster<E> {
             return invalid("name 1, 3 or 5 different engines: more than half of them have to run");
         }
         self.check_known(&ranks)?;
-        if !self.service.has_feature_level(2)? {
+        if !self.service.leadership.has_feature_level(2)? {
             return invalid(
                 "some engines run a release that cannot move its metadata; upgrade all of them first",
             );
@@ -66,7 +66,7 @@ impl<E: Env> Roster<E> {
                 // By its oldest storage, so that metadata from a backup finds the same name again.
                 let name = self.register.engines()?.values().copied().find(|storage| !storage.is_nil());
                 self.first_record(
-                    name.unwrap_or(self.service.config.storage),
+                    name.unwrap_or(self.service.leadership.config.storage),
                     self.founders(),
                     self.of_several()?.0.generation(),
                 )?
@@ -98,7 +98,7 @@ impl<E: Env> Roster<E> {
         let text = format!("an administrator moves the metadata to the engines {}", listed(&ranks));
         record.wanted = ranks;
         self.store_seats(record)?;
-        self.notify(self.service.config.rank, "ReplicasSet", &text);
+        self.notify(self.service.leadership.config.rank, "ReplicasSet", &text);
         Ok(())
     }
 
@@ -128,7 +128,7 @@ impl<E: Env> Roster<E> {
     /// Each start of an engine that makes a replica gets a new number: the replica before may have voted.
     fn number_seat(&self, asking: Contact, storage: Uuid, life: Uuid) -> Result<SeatAnswer, Refusal> {
         let (mut record, rank) = (self.seat_record()?, asking.rank);
-        let is_copy = rank == self.service.config.rank
+        let is_copy = rank == self.service.leadership.config.rank
             || self.contact(rank).is_some_and(|there| there.addresses != asking.addresses);
         if is_copy || !record.wanted.contains(&rank) || self.register.engines()?.get(&rank) != Some(&storage)
         {

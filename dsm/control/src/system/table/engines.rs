@@ -11,7 +11,7 @@ impl<E: Env> Steering<E> {
     /// For each engine, by rank: the other engines that have replicas of its vpools.
     pub fn copies_by_home(&self) -> BTreeMap<u32, Vec<CopyEntry>> {
         let mut all = BTreeMap::<(u32, u32), CopyEntry>::new();
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             let tables = pool.tables.borrow();
             for ((ordinal, row), target) in (0..).zip(&tables.rows).zip(tables.map.targets()) {
                 let home = target.id.rank;

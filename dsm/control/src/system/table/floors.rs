@@ -29,8 +29,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 impl<E: Env> Steering<E> {
     /// A lone engine keeps none: its metadata goes back with its vpools.
     pub(super) fn keeps_floors(&self) -> bool {
-        if !self.has_floors.get() && self.service.session.is_some() {
-            self.has_floors.set(self.service.has_feature_level(2).unwrap_or(false));
+        if !self.has_floors.get() && self.service.leadership.session.is_some() {
+            self.has_floors.set(self.service.leadership.has_feature_level(2).unwrap_or(false));
         }
         self.has_floors.get() && !self.service.env.has_defect(BELIEVED_ROW)
     }
@@ -91,9 +91,12 @@ impl<E: Env> Steering<E> {
     pub(super) fn store_floors(&self, pool: &PoolState<E>, floors: Vec<(u32, Floor)>) -> Result<(), Refusal> {
         // A new pool may have the UUID of one that was destroyed meanwhile.
         let exists =
-            self.service.pools.borrow().get(&pool.uuid).is_some_and(|known| std::ptr::eq(&**known, pool));
+            self.service.pools.served().get(&pool.uuid).is_some_and(|known| std::ptr::eq(&**known, pool));
         if exists && !floors.is_empty() {
-            pool.apply(&Command::Rows { rows: Vec::new(), floors, map: None }, &self.service.config.limits)?;
+            pool.apply(
+                &Command::Rows { rows: Vec::new(), floors, map: None },
+                &self.service.leadership.config.limits,
+            )?;
         }
         Ok(())
     }
@@ -121,7 +124,7 @@ impl<E: Env> Steering<E> {
     }
 
     pub(super) fn pools_with_floors(&self) -> Vec<Rc<PoolState<E>>> {
-        self.service.pools.borrow().values().filter(|_| self.keeps_floors()).cloned().collect()
+        self.service.pools.served().values().filter(|_| self.keeps_floors()).cloned().collect()
     }
 
     async fn ask_for_floors(&self, pool: &PoolState<E>, ids: &[TargetId]) {

@@ -23,14 +23,14 @@ use crate::{
 impl<E: Env> Steering<E> {
     /// Compares the replicas of an engine with the tables. A new leader does not ask an incarnation that the tables know.
     pub async fn find_forgotten(&self, reach: &Reach<E>, join: &Join) -> Result<(), Refusal> {
-        let (pools, rank) = (self.service.table_pools(), join.rank);
+        let (pools, rank) = (self.service.pools.with_table(), join.rank);
         let knows_it = |row: &Row| row.on(rank).is_some_and(|replica| replica.life == join.life);
         if !self.keeps_floors() || pools.iter().any(|pool| pool.tables.borrow().rows.iter().any(knows_it)) {
             return Ok(());
         }
         for pool in pools {
             for (ordinal, term) in stored_replicas(reach, rank, pool.uuid).await? {
-                if !self.service.pools.borrow().contains_key(&pool.uuid) {
+                if !self.service.pools.served().contains_key(&pool.uuid) {
                     break;
                 }
                 if term < pool.floor(0).pool.first_term {
@@ -75,7 +75,7 @@ impl<E: Env> Steering<E> {
         row.replicas.push(Replica { engine, core, state, number, life: Uuid::nil(), is_retiring: false });
         floor.add_fork(engine);
         let (rows, floors) = (vec![(vpool.ordinal, row)], vec![(vpool.ordinal, floor)]);
-        pool.apply(&Command::Rows { rows, floors, map: None }, &self.service.config.limits)?;
+        pool.apply(&Command::Rows { rows, floors, map: None }, &self.service.leadership.config.limits)?;
         self.roster.notify(engine, "Forked", &fork_text(&pool.name(), engine));
         Ok(())
     }
@@ -89,7 +89,7 @@ impl<E: Env> Steering<E> {
         rank: u32,
     ) -> Result<(), Refusal> {
         // A former leader does not know all vpools.
-        self.service.leads_still().await?;
+        self.service.leadership.leads_still().await?;
         let aside = new_uuid(&self.service.env);
         reach.ask_inventory(rank, InventoryOrder::SetAside(vpool, aside)).await?;
         let text = format!(

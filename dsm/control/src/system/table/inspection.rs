@@ -162,7 +162,7 @@ impl<E: Env> Steering<E> {
         };
         let row = row_of(pool, vpool);
         let is_current = row.on(engine) == Some(replica) && self.roster.life_of(engine) == Some(life);
-        if !is_current || !self.service.pools.borrow().contains_key(&pool.uuid) {
+        if !is_current || !self.service.pools.served().contains_key(&pool.uuid) {
             return Ok(());
         }
         let heard = match found {
@@ -222,7 +222,7 @@ impl<E: Env> Steering<E> {
         }
         if is_of_the_future || floor != before {
             let (rows, floors) = (vec![(vpool.ordinal, row)], vec![(vpool.ordinal, floor)]);
-            pool.apply(&Command::Rows { rows, floors, map: None }, &self.service.config.limits)?;
+            pool.apply(&Command::Rows { rows, floors, map: None }, &self.service.leadership.config.limits)?;
         }
         Ok(mark)
     }

@@ -26,7 +26,7 @@ const SHARE: usize = 4;
 impl<E: Env> Provisioner<E> {
     /// Answers a request about a container, after making the level that it needs.
     pub async fn container_request(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
-        if let Some((pool, level)) = self.service.level_needed(ask)? {
+        if let Some((pool, level)) = self.service.containers.level_needed(ask)? {
             Box::pin(self.make_level(&pool, level)).await?;
         }
         match ask.procedure {
@@ -39,7 +39,7 @@ impl<E: Env> Provisioner<E> {
         if pool.tables.borrow().map.has_level(level) {
             return pool.rdb.settled().await;
         }
-        self.service.unless_busy(pool.uuid)?;
+        self.service.pools.unless_busy(pool.uuid)?;
         self.check_engines_for(pool, level)?;
         if !pool.has_table() {
             self.steering.policy()?;

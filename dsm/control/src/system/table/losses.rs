@@ -71,11 +71,11 @@ impl<E: Env> Steering<E> {
         if !self.roster.notify(engine, "WentBack", &text) {
             return;
         }
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             let service = self.service.clone();
             self.service.env.scheduler().spawn(Class::Service, "order a scrub", async move {
                 let orders = pool.targets().ids.into_iter().map(|id| order_scrub(&service.env, &pool, id));
-                let _ = race(service.over(), join_all(orders)).await;
+                let _ = race(service.leadership.over(), join_all(orders)).await;
             });
         }
     }
@@ -157,10 +157,10 @@ impl<E: Env> Steering<E> {
 
     /// Has the vpools of a pool go on without the writes that they lack. Returns how many do. The caller settles it.
     pub async fn accept_loss(&self, request: &AcceptLoss, number: u64) -> Result<u32, Refusal> {
-        if let Some(count) = self.service.system_outcome(number)? {
+        if let Some(count) = self.service.admission.system_outcome(number)? {
             return Ok(count as u32);
         }
-        let (pool, keep) = (self.service.pool_named(&request.pool)?, request.keep);
+        let (pool, keep) = (self.service.pools.named(&request.pool)?, request.keep);
         let (mut count, rows) = (0, pool.tables.borrow().rows.len() as u32);
         for ordinal in 0..rows {
             count +=
@@ -171,7 +171,7 @@ impl<E: Env> Steering<E> {
                 let mut floors: Vec<_> =
                     ordinals.iter().map(|ordinal| (*ordinal, pool.floor(*ordinal))).collect();
                 floors.iter_mut().for_each(|(_, floor)| floor.lower());
-                self.service.renew_snapshot_identities(&pool)?;
+                self.service.epochs.renew_snapshot_identities(&pool)?;
                 self.store_floors(&pool, floors)?;
                 self.shares_behind.borrow_mut().remove(&(pool.uuid, rank));
                 count += ordinals.len() as u32;
@@ -191,10 +191,10 @@ impl<E: Env> Steering<E> {
             vpools_text(count as usize),
             pool.name()
         );
-        self.roster.notify(keep.unwrap_or(self.service.config.rank), "LossAccepted", &text);
+        self.roster.notify(keep.unwrap_or(self.service.leadership.config.rank), "LossAccepted", &text);
         // A repeated request may have ended meanwhile.
-        if self.service.system_outcome(number)?.is_none() {
-            self.service.log_system_request(number, count.into())?;
+        if self.service.admission.system_outcome(number)?.is_none() {
+            self.service.admission.log_system_request(number, count.into())?;
         }
         Ok(count)
     }
@@ -226,13 +226,13 @@ impl<E: Env> Steering<E> {
             }
             (None, None) if floor.forks().next().is_some() => {
                 floor.give_up_forks();
-                self.service.renew_snapshot_identities(pool)?;
+                self.service.epochs.renew_snapshot_identities(pool)?;
                 return self.store_floors(pool, vec![(vpool.ordinal, floor)]).map(|()| true);
             }
             (None, _) => None,
         };
         let Some(engine) = chosen else { return Ok(false) };
-        self.service.renew_snapshot_identities(pool)?;
+        self.service.epochs.renew_snapshot_identities(pool)?;
         self.progress(vpool).has_closed_cleanly = false;
         self.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))]).map(|()| true)
     }

@@ -112,12 +112,16 @@ impl<E: Env> Provisioner<E> {
         let (request, count) = (PoolCreate { bytes: layout.bytes, ..request }, layout.rows.len() as u64);
         let make = share_order(&request, count)?;
         let bytes = reserved(&layout.rows, layout.bytes / count);
-        self.service.busy.borrow_mut().insert(request.uuid, Reserved { label: request.label.clone(), bytes });
+        self.service
+            .pools
+            .busy
+            .borrow_mut()
+            .insert(request.uuid, Reserved { label: request.label.clone(), bytes });
         let xstreams = self.service.reach.to(targets.iter().map(|target| target.id).collect());
         let made = async {
             self.register.begin(&layout.map).await?;
             self.note_holders(request.uuid, &layout.rows)?;
-            self.service.leads_still().await?;
+            self.service.leadership.leads_still().await?;
             // What an attempt of another leader may have left.
             xstreams.tell(Order::PoolClose { pool: request.uuid }).await?;
             xstreams.tell(Order::PoolRemove { pool: request.uuid }).await?;
@@ -131,7 +135,7 @@ impl<E: Env> Provisioner<E> {
             if self.steering.keeps_floors() {
                 pool.apply(
                     &Command::Rows { rows: Vec::new(), floors: vec![(0, floor)], map: None },
-                    &self.service.config.limits,
+                    &self.service.leadership.config.limits,
                 )?;
             }
             Ok::<_, Refusal>(pool)
@@ -141,10 +145,10 @@ impl<E: Env> Provisioner<E> {
             refused => refused,
         };
         match &made {
-            Ok(pool) => self.service.add_pool(pool.clone()),
+            Ok(pool) => self.service.pools.add(pool.clone()),
             Err(_) => self.pool_remove(request.uuid, &xstreams).await,
         }
-        self.service.busy.borrow_mut().remove(&request.uuid);
+        self.service.pools.busy.borrow_mut().remove(&request.uuid);
         let pool = made?;
         self.steering.steer_soon();
         self.orphans.announce(pool.uuid, xstreams.ranks()).await;
@@ -255,7 +259,7 @@ impl<E: Env> Provisioner<E> {
 
     /// Gives new rows their first numbers.
     pub(super) fn number(&self, rows: &mut [Row]) {
-        let first = time_us(self.service.env.clock().now(), self.service.ahead.get()) + CLOCK_MARGIN_US;
+        let first = time_us(self.service.env.clock().now(), self.service.time.ahead.get()) + CLOCK_MARGIN_US;
         for row in rows {
             (first..).zip(&mut row.replicas).for_each(|(number, replica)| replica.number = number);
             row.revision = first + row.replicas.len() as u64;
@@ -379,7 +383,10 @@ impl<E: Env> Provisioner<E> {
         let bytes = pool.tables.borrow().record.bytes + replica_bytes * new.len() as u64;
         self.steering.take_strays_in(pool, &mut rows);
         let first = pool.tables.borrow().rows.len() as u32;
-        pool.apply(&Command::Grow { map: extended(pool, new)?, bytes, rows }, &self.service.config.limits)?;
+        pool.apply(
+            &Command::Grow { map: extended(pool, new)?, bytes, rows },
+            &self.service.leadership.config.limits,
+        )?;
         // Their first terms have lost nothing. Else a user who asks for a level would interrupt the epochs of all others.
         for ordinal in (first..).take(new.len()) {
             self.steering.progress(VpoolName { pool: pool.uuid, ordinal }).has_closed_cleanly = true;

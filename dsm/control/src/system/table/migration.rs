@@ -101,7 +101,7 @@ impl<E: Env> Provisioner<E> {
     /// Gives a table to each pool whose engines had copies. For a new leader, before it serves.
     pub fn upgrade_pools(&self) -> Result<(), Refusal> {
         let storages = self.register.storages()?;
-        for pool in self.service.pools.borrow().values().filter(|pool| !pool.has_table()) {
+        for pool in self.service.pools.served().values().filter(|pool| !pool.has_table()) {
             let copied = pool
                 .targets()
                 .ranks()

@@ -171,8 +171,12 @@ impl<E: Env> Steering<E> {
 
     fn policy(&self) -> Result<Rc<dyn Policy>, Refusal> {
         let text = "this engine is alone; rd_fac takes a system of several engines (mgmt_svc_replicas in the server files)";
-        let replication =
-            self.service.env.locals().get::<Replication>().filter(|_| self.service.session.is_some());
+        let replication = self
+            .service
+            .env
+            .locals()
+            .get::<Replication>()
+            .filter(|_| self.service.leadership.session.is_some());
         Ok(replication.ok_or_else(|| Refusal::new(Status::INVALID, text))?.policy.clone())
     }
 
@@ -248,7 +252,7 @@ impl<E: Env> Steering<E> {
 
     /// Applies events to the rows of a pool; those that come late change nothing. The caller settles it.
     fn change_rows(&self, pool: &PoolState<E>, events: Vec<(u32, Event)>) -> Result<(), Refusal> {
-        if !self.service.pools.borrow().contains_key(&pool.uuid) {
+        if !self.service.pools.served().contains_key(&pool.uuid) {
             return Err(Refusal::new(Status::NOT_FOUND, "the pool was destroyed"));
         }
         if events.len() > EVENTS_AT_ONCE {
@@ -305,7 +309,7 @@ impl<E: Env> Steering<E> {
         let floors = floors.into_iter().filter(|(ordinal, floor)| *floor != pool.floor(*ordinal)).collect();
         pool.apply(
             &Command::Rows { rows: changed.into_iter().collect(), floors, map },
-            &self.service.config.limits,
+            &self.service.leadership.config.limits,
         )?;
         ordinals.into_iter().for_each(|ordinal| self.set_route(pool, ordinal, false));
         self.wake.notify_one();

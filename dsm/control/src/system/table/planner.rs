@@ -52,12 +52,14 @@ impl<E: Env> Steering<E> {
     /// Has the planner look at all pools. It begins with the first pool that has a table.
     pub fn steer_soon(self: &Rc<Self>) {
         self.wake.notify_one();
-        if !self.service.table_pools().is_empty() && !self.is_running.replace(true) {
+        if !self.service.pools.with_table().is_empty() && !self.is_running.replace(true) {
             let steering = self.clone();
             self.service.env.scheduler().spawn(Class::Service, "plan vpools", async move {
-                let _ =
-                    race(steering.service.over(), race(steering.keep_steering(), steering.keep_pardoning()))
-                        .await;
+                let _ = race(
+                    steering.service.leadership.over(),
+                    race(steering.keep_steering(), steering.keep_pardoning()),
+                )
+                .await;
             });
         }
     }
@@ -66,7 +68,7 @@ impl<E: Env> Steering<E> {
         let (clock, scheduler) = (self.service.env.clock(), self.service.env.scheduler());
         loop {
             let mut totals = self.totals();
-            for pool in self.service.table_pools() {
+            for pool in self.service.pools.with_table() {
                 let steered = self.steer(&pool, &totals);
                 if let Err(refusal) = &steered {
                     tracing::debug!(pool = %pool.uuid, error = refusal.message, "the table of a pool stays as it is");
@@ -124,7 +126,7 @@ impl<E: Env> Steering<E> {
 
     pub(super) fn totals(&self) -> Totals {
         let mut resyncs = BTreeMap::<u32, u32>::new();
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             for row in &pool.tables.borrow().rows {
                 for replica in row.replicas.iter().filter(|replica| replica.state.is_resyncing()) {
                     for end in row.primary().into_iter().chain([replica]) {

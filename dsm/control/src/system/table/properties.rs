@@ -21,7 +21,7 @@ impl<E: Env> Provisioner<E> {
         request: &PoolPropertiesRequest,
         number: u64,
     ) -> Result<PoolProperties, Refusal> {
-        let pool = self.service.pool_named(&request.pool)?;
+        let pool = self.service.pools.named(&request.pool)?;
         if let Some(PoolProperty::RdFac(rd_fac)) = request.change {
             if !pool.has_table() {
                 self.steering.policy()?;
@@ -31,7 +31,9 @@ impl<E: Env> Provisioner<E> {
                 self.upgrade_pool(&pool, 0).await?;
                 self.steering.steer_soon();
             }
-            self.service.change_system_once(number, || self.set_rd_fac(&pool, rd_fac, request.force))?;
+            self.service
+                .admission
+                .change_system_once(number, || self.set_rd_fac(&pool, rd_fac, request.force))?;
             self.steering.steer_soon();
         }
         let tables = pool.tables.borrow();
@@ -76,7 +78,10 @@ impl<E: Env> Provisioner<E> {
             );
             return Err(Refusal::new(Status::IN_USE, text));
         }
-        pool.apply(&Command::Redundancy(TableRecord { rd_fac, ..before }), &self.service.config.limits)
-            .map(drop)
+        pool.apply(
+            &Command::Redundancy(TableRecord { rd_fac, ..before }),
+            &self.service.leadership.config.limits,
+        )
+        .map(drop)
     }
 }

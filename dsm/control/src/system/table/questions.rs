@@ -22,7 +22,7 @@ const STOP_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<E: Env> Steering<E> {
     fn row_named(&self, vpool: VpoolName) -> Option<(Rc<PoolState<E>>, Row)> {
-        let pool = self.service.pools.borrow().get(&vpool.pool).cloned()?;
+        let pool = self.service.pools.served().get(&vpool.pool).cloned()?;
         let row = pool.tables.borrow().rows.get(vpool.ordinal as usize).cloned()?;
         Some((pool, row))
     }
@@ -89,11 +89,11 @@ impl<E: Env> Steering<E> {
             }
         }
         self.note_last_floors(rank).await;
-        self.service.leads_still().await
+        self.service.leadership.leads_still().await
     }
 
     fn need_stopping_engines(&self) -> bool {
-        self.service.table_pools().iter().any(|pool| {
+        self.service.pools.with_table().iter().any(|pool| {
             (0..).zip(&pool.tables.borrow().rows).any(|(ordinal, row)| {
                 let Some(primary) = row.primary() else { return false };
                 let progress = self.progress(VpoolName { pool: pool.uuid, ordinal });

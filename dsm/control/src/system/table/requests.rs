@@ -96,7 +96,7 @@ impl<E: Env> Steering<E> {
 
     /// Refuses to drain engines without which a pool would have too few.
     pub fn check_enough_left(&self, going: &[u32]) -> Result<(), Refusal> {
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             self.check_levels_stay(&pool, going)?;
             let (totals, delay) = (self.totals(), self.roster.repair_delay()?);
             let mut view = self.view(&pool, &totals)?;
@@ -144,7 +144,7 @@ impl<E: Env> Steering<E> {
     /// How far the replicas of a drained engine have left it.
     pub fn drain_of_replicas(&self, rank: u32) -> Drain {
         let mut to = None;
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             let tables = pool.tables.borrow();
             let is_left =
                 |replica: &Replica| replica.state != State::Leaving || self.roster.life_of(rank).is_some();
@@ -164,7 +164,7 @@ impl<E: Env> Steering<E> {
                 .filter_map(|(_, ordinal)| tables.rows[ordinal as usize].primary());
             to = to.or(homeless.next().map(|primary| primary.engine));
         }
-        Drain::Done { to: to.unwrap_or(self.service.config.rank) }
+        Drain::Done { to: to.unwrap_or(self.service.leadership.config.rank) }
     }
 
     /// Refuses to drain engines without which a level of the pool would have too few.

@@ -100,10 +100,10 @@ impl<E: Env> Steering<E> {
     /// Returns how many vpools go on. The caller settles it.
     pub async fn revert(&self, request: &AcceptLoss, number: u64) -> Result<u32, Refusal> {
         let _alone = self.reverting.acquire().await;
-        if let Some(count) = self.service.system_outcome(number)? {
+        if let Some(count) = self.service.admission.system_outcome(number)? {
             return Ok(count as u32);
         }
-        let pool = self.service.pool_named(&request.pool)?;
+        let pool = self.service.pools.named(&request.pool)?;
         if pool.has_table() && !self.keeps_floors() {
             return Err(Refusal::new(Status::INVALID, "upgrade all engines first; see docs/upgrading.md"));
         }
@@ -138,17 +138,17 @@ impl<E: Env> Steering<E> {
         check()?;
         let was_read_only = pool.tables.borrow().is_read_only();
         self.set_read_only(&pool, true)?;
-        if let Err(refusal) = self.service.close_writers(&pool).await.and_then(|()| check()) {
+        if let Err(refusal) = self.service.handles.close_writers(&pool).await.and_then(|()| check()) {
             return self.set_read_only(&pool, was_read_only).and(Err(refusal));
         }
-        self.service.renew_snapshot_identities(&pool)?;
+        self.service.epochs.renew_snapshot_identities(&pool)?;
         chosen.iter().try_for_each(|(vpool, _, engine)| self.go_on_from(&pool, *vpool, *engine))?;
         let text = format!(
             "an administrator has reverted {} of pool {name} to an older state",
             vpools_text(chosen.len())
         );
         self.roster.notify(chosen[0].2, "Reverted", &text);
-        self.service.log_system_request(number, chosen.len() as u64)?;
+        self.service.admission.log_system_request(number, chosen.len() as u64)?;
         // Until then the pool map calls them lost, and clients do not wait for them.
         let (clock, is_served) = (self.service.env.clock(), |vpool| row_of(&pool, vpool).serving().is_some());
         let deadline = clock.now() + OPENING.0;

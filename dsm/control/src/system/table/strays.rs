@@ -28,7 +28,7 @@ impl<E: Env> Steering<E> {
             }
             row.revision += row.replicas.len() as u64;
         }
-        pool.apply(&Command::Strays { added, removed: Vec::new() }, &self.service.config.limits)?;
+        pool.apply(&Command::Strays { added, removed: Vec::new() }, &self.service.leadership.config.limits)?;
         pool.rdb.settled().await
     }
 
@@ -63,7 +63,11 @@ impl<E: Env> Steering<E> {
                 answer => drop(answer?),
             }
             let removed = vec![(ordinal, stray.engine)];
-            pool.apply(&Command::Strays { added: Vec::new(), removed }, &self.service.config.limits).map(drop)
+            pool.apply(
+                &Command::Strays { added: Vec::new(), removed },
+                &self.service.leadership.config.limits,
+            )
+            .map(drop)
         };
         join_all(self.reachable_strays(pool).into_iter().map(remove)).await.into_iter().collect()
     }
@@ -77,7 +81,7 @@ impl<E: Env> Steering<E> {
         let (steering, pool) = (self.clone(), pool.clone());
         self.service.env.scheduler().spawn(Class::Service, "remove strays", async move {
             // The planner begins again for what is left.
-            let _ = race(steering.service.over(), steering.remove_strays(&pool)).await;
+            let _ = race(steering.service.leadership.over(), steering.remove_strays(&pool)).await;
             steering.accounts.growing.borrow_mut().remove(&pool.uuid);
         });
     }

@@ -120,7 +120,8 @@ impl<E: Env> Steering<E> {
         for (task, replica) in due.into_iter().filter(|(task, _)| progress.tasks.insert(*task)) {
             let (steering, pool, host) = (self.clone(), pool.clone(), self.host_of(vpool, &replica));
             self.service.env.scheduler().spawn(Class::Service, "vpool", async move {
-                let _ = race(steering.service.over(), steering.run(&pool, host, task, is_paused)).await;
+                let _ = race(steering.service.leadership.over(), steering.run(&pool, host, task, is_paused))
+                    .await;
             });
         }
     }
@@ -140,7 +141,7 @@ impl<E: Env> Steering<E> {
             self.service.env.clock().sleep_until(self.service.env.clock().now() + pause).await;
         }
         self.progress(host.vpool).tasks.remove(&task);
-        if !self.service.pools.borrow().contains_key(&pool.uuid) {
+        if !self.service.pools.served().contains_key(&pool.uuid) {
             self.forget(pool.uuid);
         }
         self.wake.notify_one();
@@ -267,14 +268,14 @@ impl<E: Env> Steering<E> {
         progress.served_term = progress.served_term.max(term);
         drop(progress);
         self.set_route(pool, vpool.ordinal, false);
-        self.service.take_up_what_waits();
+        self.service.containers.take_up_what_waits();
         Ok(())
     }
 
     /// Tells a primary what its vpool has missed while it had none.
     async fn catch_up(&self, pool: &Rc<PoolState<E>>, there: &Targets<E>, host: Host) -> Result<(), Refusal> {
         let missed = pool.tables.borrow_mut().missed_discards()?;
-        self.service.discard_missed(pool, there, &missed).await?;
+        self.service.handles.discard_missed(pool, there, &missed).await?;
         let is_clean = self.progress(host.vpool).clean_term == host.term
             && !self.service.env.planted(Bug::InterruptingMove);
         self.service.take_up(pool, there, is_clean).await?;
@@ -415,7 +416,7 @@ impl<E: Env> Steering<E> {
 
     /// The same for all replicas of an engine that is being taken in. What it has besides is removed.
     pub async fn adopt_all(&self, reach: &Reach<E>, rank: u32) -> Result<(), Refusal> {
-        for pool in self.service.table_pools() {
+        for pool in self.service.pools.with_table() {
             if pool.tables.borrow().redundancy.is_none_or(|table| !table.is_upgraded) {
                 continue;
             }

@@ -104,14 +104,14 @@ impl<E: Env> Provisioner<E> {
             return;
         }
         let has_drives = |rank: &u32| self.roster.engines.borrow()[rank].join.drive_faults.is_some();
-        let pools: Vec<Uuid> = self.service.pools.borrow().keys().copied().collect();
+        let pools: Vec<Uuid> = self.service.pools.served().keys().copied().collect();
         for uuid in pools {
-            let pool = self.service.pools.borrow().get(&uuid).filter(|pool| !pool.has_table()).cloned();
+            let pool = self.service.pools.served().get(&uuid).filter(|pool| !pool.has_table()).cloned();
             let Some(pool) = pool else { continue };
             let ranks = pool.targets().ranks();
             if ranks.iter().all(|rank| self.roster.life_of(*rank).is_some())
                 && ranks.iter().any(has_drives)
-                && self.service.unless_busy(uuid).and(self.accounts.unless_growing(uuid)).is_ok()
+                && self.service.pools.unless_busy(uuid).and(self.accounts.unless_growing(uuid)).is_ok()
             {
                 if let Err(refusal) = self.upgrade_pool(&pool, 0).await {
                     tracing::warn!(pool = %uuid, error = refusal.message, "a pool on drives has not got its table; that is tried again");
@@ -124,7 +124,7 @@ impl<E: Env> Provisioner<E> {
 
     /// Has the engines open a pool again, until they have or this leader's time is over.
     async fn reopen(&self, pool: &PoolState<E>) {
-        while self.service.leads_still().await.is_ok() {
+        while self.service.leadership.leads_still().await.is_ok() {
             self.maps.forget(pool.uuid);
             let opened = pool.targets().tell_those_there(Order::PoolOpen { pool: pool.uuid }).await;
             pool.tables

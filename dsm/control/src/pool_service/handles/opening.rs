@@ -1,0 +1,123 @@
+//! Container handles are opened, and targets are told of them.
+
+use daos_dsm::{
+    access::Capabilities,
+    levels::Levels,
+    rpc::{
+        container,
+        control::{ContainerOpen, ContainerOpened},
+        history::CONFINED,
+        target::{HandleInfo, Order},
+    },
+};
+use daos_types::Cookie;
+use daos_xstream::{Env, Rng, rpc::Status};
+use uuid::Uuid;
+
+use super::Handles;
+use crate::{
+    pool_service::{
+        Ask,
+        command::{Command, Open},
+        state::{PoolState, Tables, no_container, unless_reserved},
+    },
+    rdb::records::{self, HandleFlags},
+    refusal::Refusal,
+};
+
+impl<E: Env> Handles<E> {
+    pub async fn open(&self, ask: &Ask<E>) -> Result<(ContainerOpened, Option<Levels>), Refusal> {
+        let (request, force, mode): (ContainerOpen, _, _) = match ask.procedure {
+            container::OPEN_CLAIMED => ask.body().map(|(request, force)| (request, Some(force), None))?,
+            container::OPEN_WITH_MODE => ask.body().map(|(request, mode)| (request, None, Some(mode)))?,
+            _ => (ask.body()?, None, None),
+        };
+        let pool = self.pools.pool_of(request.pool_handle, &ask.responder)?;
+        if ask.handle.is_nil() {
+            return Err(Refusal::new(Status::INVALID, "a handle needs a UUID"));
+        }
+        if force.is_some() && !request.capabilities.permits(Capabilities::WRITE) {
+            return Err(Refusal::new(Status::NOT_PERMITTED, "only a writer can claim a container"));
+        }
+        unless_reserved(&request.container)?;
+        let named = pool.tables.borrow().container_named(&request.container);
+        pool.tables.borrow().pool_handle(request.pool_handle, Capabilities::READ)?;
+        let Some(container) = named else {
+            // That it was destroyed may not be for good yet.
+            pool.rdb.settled().await?;
+            return Err(no_container(&request.container));
+        };
+        let records::ContainerSettings { levels, span, .. } =
+            pool.tables.borrow_mut().container(container)?.settings;
+        if (levels.is_some() || span & CONFINED != 0) && ask.procedure == container::OPEN {
+            let text =
+                "the container was made with a newer release; update this client's library and programs";
+            return Err(Refusal::new(Status::BAD_PROTOCOL, text));
+        }
+        if request.capabilities.permits(Capabilities::WRITE) {
+            pool.tables.borrow().unless_read_only()?;
+        }
+        let flags = HandleFlags::new(request.shared, request.hold);
+        let (capabilities, flags) = match mode {
+            Some(mode) => (
+                Box::pin(self.prepare_mode(ask, (&pool, container), &request, mode)).await?,
+                flags.with_mode(mode),
+            ),
+            None => (request.capabilities, flags),
+        };
+        self.unless_taken(ask.handle, pool.uuid, Some(container))?;
+        let open = Open {
+            handle: ask.handle,
+            container,
+            pool_handle: request.pool_handle,
+            capabilities,
+            exempt: self.granted_by_export(&pool.tables.borrow(), request.pool_handle, container),
+            beside: mode.and_then(|mode| mode.beside),
+            flags: if force.is_some() { flags.claimed() } else { flags },
+            force: force == Some(true),
+            // Not a number that a client could guess: it selects what a discard removes.
+            cookie: Cookie(self.env.rng().next_u64() | 2),
+        };
+        Self::unless_gone(&ask.responder)?;
+        self.commands.apply(&pool, &Command::Open(open))?;
+        self.pools.used(&pool, ask.handle, &ask.responder);
+        pool.rdb.settled().await?;
+        self.wait_for_caches(&pool, container, ask.handle).await?;
+        let told = self.tell_handle(&pool, ask.handle).await;
+        if told.as_ref().is_err_and(|refusal| refusal.status == Status::BAD_HANDLE) {
+            // It was closed before, and this is a late repetition. Nobody would close it again.
+            self.close(&pool, ask.handle).await?;
+        }
+        told?;
+        let rd_fac = pool.rd_fac();
+        let properties = pool.tables.borrow_mut().container(container)?.properties(rd_fac);
+        let epochs = self.settled_state(&pool, container, ask.handle).await?;
+        let (_, open) = pool.tables.borrow().open_handle(ask.handle)?;
+        Ok((ContainerOpened { uuid: container, properties, epochs, capabilities: open.capabilities }, levels))
+    }
+
+    /// What the user of a pool handle may do with a container, whatever its list says.
+    fn granted_by_export(&self, tables: &Tables, pool_handle: Uuid, container: Uuid) -> Capabilities {
+        match tables.handles.get(&pool_handle) {
+            Some(handle)
+                if tables.exports.contains_key(&container)
+                    && self.leadership.is_administrator(handle.identity.uid) =>
+            {
+                Capabilities::READ.with(Capabilities::WRITE)
+            }
+            _ if self.env.has_defect(crate::rogue_canaries::UNLISTED_OPEN) => Capabilities::READ,
+            _ => Capabilities::NONE,
+        }
+    }
+
+    /// Tells every target what it has to know of a handle.
+    pub async fn tell_handle(&self, pool: &PoolState<E>, handle: Uuid) -> Result<(), Refusal> {
+        let info = pool.tables.borrow().info(pool.uuid, handle)?;
+        self.tell(pool, info).await
+    }
+
+    /// Tells every target this.
+    pub async fn tell(&self, pool: &PoolState<E>, info: HandleInfo) -> Result<(), Refusal> {
+        pool.targets().tell(Order::HandleInstall(info)).await
+    }
+}
