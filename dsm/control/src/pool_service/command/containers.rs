@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 
 use daos_dsm::{
-    access::{Capabilities, Ownership, Resource, Rights},
+    access::{Acl, Capabilities, Identity, Ownership, Resource, Rights},
     epochs::ContainerEpochs,
     rpc::{
-        control::{
-            ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX, ContainerKind, Label, Name, PropertiesSet,
-        },
+        control::{ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX, Label, Name, PropertiesSet},
         history::{CONFINED, CopyState},
+        quotas::QuotaSubject,
     },
 };
-use daos_types::Epoch;
 use daos_xstream::{Bug, Env, Time, rpc::Status};
 use uuid::Uuid;
 
@@ -20,11 +18,12 @@ use crate::{
     pool_service::{
         Limits,
         limits::one_more,
-        state::{ContainerState, Destruction, PoolState, Tables},
+        quotas::QuotaRecord,
+        state::{ContainerState, Destruction, PoolState, Tables, with_acl},
     },
     rdb::{
         Batch, Table,
-        records::{self, ContainerRecord, ContainerSettings, Kind, SnapshotRecord},
+        records::{self, ContainerRecord, ContainerSettings, Kind},
     },
     refusal::Refusal,
 };
@@ -64,7 +63,45 @@ impl<E: Env> PoolState<E> {
         Ok(())
     }
 
-    pub(super) fn set_ownership(
+    pub(super) fn set_container_acl(
+        &self,
+        tables: &mut Tables,
+        asking: Uuid,
+        acl: &Acl,
+    ) -> Result<(), Refusal> {
+        let (container, open) = tables.open_handle(asking)?;
+        let (before, user) = tables.container_ownership(asking, Capabilities::SET_ACL)?;
+        let after = match open.flags.has_mode() {
+            // DAOS lets users give up their `A`. The owner always has it.
+            true => Ownership { owner: before.owner, acl: acl.clone() },
+            false => with_acl(user, Resource::Container, before, acl)?,
+        };
+        self.set_ownership(tables.container(container)?, container, after)
+    }
+
+    pub(super) fn set_owner(
+        &self,
+        tables: &mut Tables,
+        container: Uuid,
+        asking: Option<Uuid>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        limits: &Limits,
+    ) -> Result<(), Refusal> {
+        if let Some(handle) = asking {
+            tables.container_ownership(handle, Capabilities::SET_OWNER)?;
+        }
+        let Ownership { owner: before, acl } = tables.container(container)?.record.ownership.clone();
+        let owner = Identity { uid: uid.unwrap_or(before.uid), gid: gid.unwrap_or(before.gid) };
+        if owner.uid != before.uid {
+            tables.ledger.check_container(owner.uid, limits)?;
+        }
+        self.set_ownership(tables.container(container)?, container, Ownership { owner, acl })?;
+        tables.ledger.own(container, owner);
+        Ok(())
+    }
+
+    fn set_ownership(
         &self,
         state: &mut ContainerState,
         container: Uuid,
@@ -102,45 +139,68 @@ impl<E: Env> PoolState<E> {
         Ok(())
     }
 
-    pub(super) fn snapshot(
+    pub(super) fn forget(&self, records: &[(Table, Vec<u8>)]) -> Result<(), Refusal> {
+        self.store(|batch| {
+            records.iter().for_each(|(table, key)| batch.remove(*table, key.clone()));
+        })
+    }
+
+    pub(super) fn remove(&self, tables: &mut Tables, container: Uuid) -> Result<(), Refusal> {
+        self.store(|batch| {
+            const KINDS: [Kind; 11] = [
+                Kind::Payer,
+                Kind::Stranger,
+                Kind::Export,
+                Kind::Activity,
+                Kind::Container,
+                Kind::Hce,
+                Kind::Settings,
+                Kind::Schedule,
+                Kind::Copy,
+                Kind::Identities,
+                Kind::Destroying,
+            ];
+            for kind in KINDS {
+                batch.remove(Table::Main, records::key(kind, &[container.as_bytes()]));
+            }
+            tables.ledger.put_record(QuotaSubject::Container(container), QuotaRecord::default(), batch);
+        })?;
+        tables.remove_container(container);
+        self.attributes.borrow_mut().remove(&Some(container));
+        self.accounts.borrow_mut().close(container);
+        Ok(())
+    }
+
+    pub(super) fn set_copy(
         &self,
         tables: &mut Tables,
         container: Uuid,
-        (epoch, record): (Epoch, &SnapshotRecord),
-        limits: &Limits,
+        state: Option<&CopyState>,
     ) -> Result<(), Refusal> {
-        let state = tables.container(container)?;
-        if let Some(name) = &record.name
-            && state
-                .snapshots
-                .iter()
-                .any(|(other, found)| *other != epoch && found.name.as_ref() == Some(name))
-        {
-            let message =
-                format!("there is a snapshot {name} already; destroy it first, or take another name");
-            return Err(Refusal::new(Status::EXISTS, message));
-        }
-        if let Some(found) = state.snapshots.get(&epoch) {
-            return match &record.name {
-                Some(name) if found.name.as_ref() != Some(name) => {
-                    let known = found.name.as_ref().map_or_else(String::new, |name| format!(" {name}"));
-                    let message = format!("there is a snapshot{known} of epoch {epoch} already");
-                    Err(Refusal::new(Status::EXISTS, message))
-                }
-                _ => Ok(()),
-            };
-        }
-        let count = state.epochs.snapshots().count();
-        one_more(count, limits.snapshots, "snapshots of the container", "destroy some")?;
-        let mut epochs = state.epochs.clone();
-        match state.settings.kind {
-            ContainerKind::Transactional => epochs.snapshot_create(epoch)?,
-            ContainerKind::Timed => epochs.snapshot_keep(epoch),
-        }
-        let key = records::snapshot_key(container, epoch);
-        self.store(|batch| batch.put(Table::Main, key, records::encode(record)))?;
-        state.epochs = epochs;
-        state.snapshots.insert(epoch, record.clone());
+        tables.check_copy_change(container, state)?;
+        let key = records::key(Kind::Copy, &[container.as_bytes()]);
+        self.store(|batch| match state {
+            Some(state) => batch.put(Table::Main, key, records::encode(state)),
+            None => batch.remove(Table::Main, key),
+        })?;
+        tables.copies.remove(&container);
+        tables.copies.extend(state.map(|state| (container, state.clone())));
+        Ok(())
+    }
+
+    pub(super) fn set_export(
+        &self,
+        tables: &mut Tables,
+        container: Uuid,
+        since: Option<u64>,
+    ) -> Result<(), Refusal> {
+        let key = records::key(Kind::Export, &[container.as_bytes()]);
+        self.store(|batch| match since {
+            Some(since) => batch.put(Table::Main, key, records::encode(&since)),
+            None => batch.remove(Table::Main, key),
+        })?;
+        tables.exports.remove(&container);
+        tables.exports.extend(since.map(|since| (container, since)));
         Ok(())
     }
 

@@ -1,26 +1,56 @@
-//! Commands that open container handles, and change their epochs.
+//! Commands that open and close pool handles and container handles.
 
 use daos_dsm::{
     access::{Capabilities, Resource, Rights},
-    epochs::{Before, ContainerEpochs},
     rpc::control::ContainerKind,
 };
 use daos_types::Epoch;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{Open, unless_timed};
+use super::Open;
 use crate::{
     pool_service::{
         Limits,
         limits::one_more,
-        state::{OpenHandle, PoolState, Tables, access_denied, open_denied},
+        state::{OpenHandle, PoolState, Removal, Tables, access_denied, open_denied},
     },
-    rdb::Batch,
+    rdb::{
+        Table,
+        records::{self, Kind, PoolHandleRecord},
+    },
     refusal::Refusal,
 };
 
 impl<E: Env> PoolState<E> {
+    pub(super) fn connect(
+        &self,
+        tables: &mut Tables,
+        handle: Uuid,
+        record: &PoolHandleRecord,
+        limits: &Limits,
+    ) -> Result<(), Refusal> {
+        if tables.leaving.contains(&handle) {
+            return Err(Refusal::new(Status::BAD_HANDLE, "the pool handle is being closed"));
+        }
+        if tables.handles.contains_key(&handle) {
+            return Ok(());
+        }
+        let (count, remedy) = (tables.handles.len(), "close or evict some");
+        one_more(count, limits.pool_handles, "connections to the pool", remedy)?;
+        tables.ledger.check_connection(record.identity.uid, limits)?;
+        let key = records::key(Kind::PoolHandle, &[handle.as_bytes()]);
+        self.store(|batch| batch.put(Table::Main, key, records::encode(record)))?;
+        tables.add_pool_handle(handle, record.clone());
+        Ok(())
+    }
+
+    pub(super) fn disconnect(&self, tables: &mut Tables, handle: Uuid) -> Result<Removal, Refusal> {
+        let key = records::key(Kind::PoolHandle, &[handle.as_bytes()]);
+        self.store(|batch| batch.remove(Table::Main, key))?;
+        Ok(tables.remove_pool_handle(handle))
+    }
+
     pub(super) fn open(&self, tables: &mut Tables, open: &Open, limits: &Limits) -> Result<(), Refusal> {
         let asking = tables.pool_handle(open.pool_handle, Capabilities::READ)?.clone();
         let known = tables.container_of.contains_key(&open.handle);
@@ -70,43 +100,29 @@ impl<E: Env> PoolState<E> {
         Ok(())
     }
 
-    /// Changes the epochs of a handle, and stores them. If they cannot be stored they are as they were.
-    pub(super) fn change_epochs(
+    pub(super) fn leave(&self, tables: &mut Tables, container: Uuid, handle: Uuid) -> Result<(), Refusal> {
+        let state = tables.container(container)?;
+        let Some(open) = state.handles.get_mut(&handle) else { return Ok(()) };
+        let before = open.clone();
+        (open.flags, open.revoked, open.closing) = (open.flags.left(), true, false);
+        let left = self.change_epochs(tables, container, handle, |epochs| Ok(epochs.leave(handle)?));
+        if left.is_err() {
+            tables.container(container)?.handles.insert(handle, before);
+        }
+        left
+    }
+
+    pub(super) fn close(
         &self,
         tables: &mut Tables,
         container: Uuid,
         handle: Uuid,
-        change: impl FnOnce(&mut ContainerEpochs) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
-        let state = tables.container(container)?;
-        let before = state.epochs.before(handle);
-        let outcome = change(&mut state.epochs)
-            .and_then(|()| self.store(|batch| state.put_epochs(container, handle, batch)));
-        if outcome.is_err() {
-            state.epochs.restore(before);
-        }
-        outcome
-    }
-
-    pub(super) fn commit(&self, tables: &mut Tables, commits: &[(Uuid, Epoch)]) -> Result<(), Refusal> {
-        let (mut undo, mut batch): (Vec<(Uuid, Before)>, _) = (Vec::new(), Batch::default());
-        let outcome = commits.iter().try_for_each(|(handle, epoch)| {
-            let container = tables.open_handle(*handle)?.0;
-            let state = tables.container(container)?;
-            unless_timed(state)?;
-            undo.push((container, state.epochs.before(*handle)));
-            state.epochs.commit(*handle, *epoch)?;
-            state.put_epochs(container, *handle, &mut batch);
-            Ok::<(), Refusal>(())
-        });
-        let outcome = outcome.and_then(|()| self.submit(batch));
-        if outcome.is_err() {
-            for (container, before) in undo.into_iter().rev() {
-                if let Ok(state) = tables.container(container) {
-                    state.epochs.restore(before);
-                }
-            }
-        }
-        outcome
+    ) -> Result<Removal, Refusal> {
+        self.end_credit(tables, handle)?;
+        self.change_epochs(tables, container, handle, |epochs| {
+            epochs.close(handle);
+            Ok(())
+        })?;
+        Ok(tables.remove_open(handle))
     }
 }

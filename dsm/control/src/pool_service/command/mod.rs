@@ -1,5 +1,11 @@
 //! Commands: every change of a pool's metadata.
 //!
+//! ```text
+//! pool.rs, containers.rs, handles.rs, epochs.rs, snapshots.rs, quotas.rs   what each command checks, stores and changes
+//! applying.rs                                                              the way of a request's command to its pool
+//! activity.rs, strangers.rs                                                records that go into the batch of a command
+//! ```
+//!
 //! # Invariants
 //!
 //! * A command is checked against the state when it is applied, and not when somebody asks for it. So two requests that
@@ -10,35 +16,32 @@
 //! * A command that was applied before succeeds again: the answer to its request may have been lost.
 
 use daos_dsm::{
-    access::{Acl, Capabilities, Identity, Ownership, Resource},
-    epochs::ContainerEpochs,
+    access::{Acl, Capabilities},
     pool_map::PoolMap,
     rpc::{
-        control::{ContainerKind, PropertiesSet},
+        control::PropertiesSet,
         history::CopyState,
         quotas::{QuotaLimit, QuotaSubject},
     },
 };
 use daos_types::{Cookie, Epoch, EpochRange};
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::Env;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
     Limits,
-    credits::{Book, CreditRecord},
-    limits::one_more,
-    map_records,
-    quotas::{Debt, Ledger, QuotaRecord},
-    state::{ContainerState, PoolState, Removal, Tables, with_acl},
+    credits::CreditRecord,
+    quotas::{Debt, QuotaRecord},
+    state::{PoolState, Removal},
 };
 use crate::{
     floor::Floor,
     rdb::{
         Batch, Table,
         records::{
-            self, ContainerRecord, ContainerSettings, HandleFlags, Kind, PoolHandleRecord, PoolRecord,
-            SnapshotRecord, TableRecord,
+            self, ContainerRecord, ContainerSettings, HandleFlags, Kind, PoolHandleRecord, SnapshotRecord,
+            TableRecord,
         },
     },
     refusal::Refusal,
@@ -48,10 +51,16 @@ use crate::{
 mod activity;
 mod applying;
 mod containers;
+mod epochs;
 mod handles;
+mod pool;
+mod quotas;
+mod snapshots;
 mod strangers;
 
 pub use applying::Commands;
+pub use epochs::unless_timed;
+pub use pool::put_rows;
 pub use strangers::{Mark, stranger_of};
 
 /// A change of a pool's metadata.
@@ -127,11 +136,6 @@ pub enum Command {
     Budget { subject: QuotaSubject, limit: QuotaLimit },
 }
 
-/// Writes rows of a pool's table into a batch.
-pub fn put_rows<'a>(rows: impl Iterator<Item = (u32, &'a Row)>, batch: &mut Batch) {
-    rows.for_each(|(ordinal, row)| batch.put(Table::Main, records::row_key(ordinal), records::encode(row)));
-}
-
 /// How a container handle is opened.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Open {
@@ -158,261 +162,58 @@ pub struct Open {
 impl<E: Env> PoolState<E> {
     /// Applies a command. Of one that removes a handle, returns the removal.
     pub fn apply(&self, command: &Command, limits: &Limits) -> Result<Option<Removal>, Refusal> {
-        let tables = &mut *self.tables.borrow_mut();
-        match command {
-            Command::Map(map) => {
-                let changed = self.changed_parts(tables, map)?;
-                self.store(|batch| changed.into_iter().for_each(|part| batch.add(part)))?;
-                tables.map = map.clone();
+        let (tables, mut removal) = (&mut *self.tables.borrow_mut(), None);
+        match *command {
+            Command::Map(ref map) => self.set_map(tables, map)?,
+            Command::Grow { ref map, bytes, ref rows } => self.grow(tables, map, bytes, rows)?,
+            Command::Rows { ref rows, ref floors, ref map } => {
+                self.set_rows(tables, rows, floors, map.as_ref())?
             }
-            Command::Grow { map, bytes, rows } => {
-                let changed = self.changed_parts(tables, map)?;
-                let record = PoolRecord { bytes: *bytes, ..tables.record.clone() };
-                let end = (map.targets().len() as u32, 0);
-                self.store(|batch| {
-                    for (place, _) in tables.strays.range(..end) {
-                        batch.remove(Table::Main, records::stray_key(*place));
-                    }
-                    changed.into_iter().for_each(|part| batch.add(part));
-                    batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
-                    put_rows((tables.rows.len() as u32..).zip(rows), batch);
-                })?;
-                (tables.map, tables.record) = (map.clone(), record);
-                tables.rows.extend_from_slice(rows);
-                tables.strays = tables.strays.split_off(&end);
-                // Their next requests have the new vpools keep a margin.
-                tables.credits.wake_all();
+            Command::Strays { ref added, ref removed } => self.change_strays(tables, added, removed)?,
+            Command::Redundancy(ref record) => self.set_redundancy(tables, record)?,
+            Command::Resize { bytes } => self.resize(tables, bytes)?,
+            Command::Lose { rank } => self.lose(tables, rank)?,
+            Command::Acl { asking, ref acl } => self.set_pool_acl(tables, asking, acl)?,
+            Command::ContainerAcl { asking, ref acl } => self.set_container_acl(tables, asking, acl)?,
+            Command::Connect { handle, ref record } => self.connect(tables, handle, record, limits)?,
+            Command::Disconnect { handle } => removal = Some(self.disconnect(tables, handle)?),
+            Command::Create { container, ref record, settings } => {
+                self.create(tables, container, (record, settings), limits)?
             }
-            Command::Strays { added, removed } => {
-                let place = |(ordinal, stray): &(u32, Replica)| (*ordinal, stray.engine);
-                self.store(|batch| {
-                    for stray in added {
-                        batch.put(Table::Main, records::stray_key(place(stray)), records::encode(stray));
-                    }
-                    removed.iter().for_each(|place| batch.remove(Table::Main, records::stray_key(*place)));
-                })?;
-                tables.strays.extend(added.iter().map(|stray| (place(stray), stray.1)));
-                tables.strays.retain(|place, _| !removed.contains(place));
+            Command::Mark { asking, container, force } => self.mark(tables, asking, container, force)?,
+            Command::Forget { ref records } => self.forget(records)?,
+            Command::Remove { container } => self.remove(tables, container)?,
+            Command::Open(ref open) => self.open(tables, open, limits)?,
+            Command::Leave { container, handle } => self.leave(tables, container, handle)?,
+            Command::Close { container, handle } => removal = Some(self.close(tables, container, handle)?),
+            Command::Hold { container, handle, epoch, discarded } => {
+                self.hold(tables, container, handle, epoch, discarded)?
             }
-            Command::Rows { rows, floors, map } => {
-                let changed = map.as_ref().map(|map| self.changed_parts(tables, map)).transpose()?;
-                self.store(|batch| {
-                    changed.into_iter().flatten().for_each(|part| batch.add(part));
-                    put_rows(rows.iter().map(|(ordinal, row)| (*ordinal, row)), batch);
-                    for floor in floors {
-                        batch.put(
-                            Table::Main,
-                            records::key(Kind::Floor, &[&floor.0.to_be_bytes()]),
-                            records::encode(floor),
-                        );
-                    }
-                })?;
-                tables.floors.extend(floors.iter().cloned());
-                rows.iter().for_each(|(ordinal, row)| tables.rows[*ordinal as usize].clone_from(row));
-                map.iter().for_each(|map| tables.map.clone_from(map));
+            Command::Slip { container, handle, epoch } => self.slip(tables, container, handle, epoch)?,
+            Command::Commit { ref commits } => self.commit(tables, commits)?,
+            Command::Snapshot { container, epoch, ref record } => {
+                self.snapshot(tables, container, (epoch, record), limits)?
             }
-            Command::Redundancy(record) => {
-                self.store(|batch| batch.put(Table::Main, records::TABLE.to_vec(), records::encode(record)))?;
-                tables.redundancy = Some(*record);
-            }
-            Command::Resize { bytes } => {
-                let record = PoolRecord { bytes: *bytes, is_one_space: true, ..tables.record.clone() };
-                self.store(|batch| batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record)))?;
-                tables.record = record;
-            }
-            Command::Lose { rank } => {
-                let key = records::key(Kind::Lost, &[&rank.to_be_bytes()]);
-                self.store(|batch| batch.put(Table::Main, key, Vec::new()))?;
-                tables.lost.insert(*rank);
-            }
-            Command::Acl { asking, acl } => {
-                let user = tables.pool_handle(*asking, Capabilities::NONE)?.user();
-                let mut record = tables.record.clone();
-                record.ownership = with_acl(user, Resource::Pool, &record.ownership, acl)?;
-                self.store(|batch| batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record)))?;
-                tables.record = record;
-            }
-            Command::ContainerAcl { asking, acl } => {
-                let (container, open) = tables.open_handle(*asking)?;
-                let (before, user) = tables.container_ownership(*asking, Capabilities::SET_ACL)?;
-                let after = match open.flags.has_mode() {
-                    // DAOS lets users give up their `A`. The owner always has it.
-                    true => Ownership { owner: before.owner, acl: acl.clone() },
-                    false => with_acl(user, Resource::Container, before, acl)?,
-                };
-                self.set_ownership(tables.container(container)?, container, after)?;
+            Command::Release { container, epoch } => self.release(tables, container, epoch)?,
+            Command::Properties { container, ref set } => self.set_properties(tables, container, set)?,
+            Command::Attributes { container, ref attributes } => {
+                self.set_attributes(container, attributes, limits)?
             }
             Command::Owner { container, asking, uid, gid } => {
-                if let Some(handle) = asking {
-                    tables.container_ownership(*handle, Capabilities::SET_OWNER)?;
-                }
-                let Ownership { owner: before, acl } = tables.container(*container)?.record.ownership.clone();
-                let owner = Identity { uid: uid.unwrap_or(before.uid), gid: gid.unwrap_or(before.gid) };
-                if owner.uid != before.uid {
-                    tables.ledger.check_container(owner.uid, limits)?;
-                }
-                self.set_ownership(tables.container(*container)?, *container, Ownership { owner, acl })?;
-                tables.ledger.own(*container, owner);
+                self.set_owner(tables, container, asking, uid, gid, limits)?
             }
-            Command::Connect { handle, record } => {
-                if tables.leaving.contains(handle) {
-                    return Err(Refusal::new(Status::BAD_HANDLE, "the pool handle is being closed"));
-                }
-                if tables.handles.contains_key(handle) {
-                    return Ok(None);
-                }
-                let (count, remedy) = (tables.handles.len(), "close or evict some");
-                one_more(count, limits.pool_handles, "connections to the pool", remedy)?;
-                tables.ledger.check_connection(record.identity.uid, limits)?;
-                let key = records::key(Kind::PoolHandle, &[handle.as_bytes()]);
-                self.store(|batch| batch.put(Table::Main, key, records::encode(record)))?;
-                tables.add_pool_handle(*handle, record.clone());
+            Command::Copy { container, ref state } => self.set_copy(tables, container, state.as_ref())?,
+            Command::Identities { container, ref remembered } => {
+                self.set_identities(container, remembered)?
             }
-            Command::Disconnect { handle } => {
-                let key = records::key(Kind::PoolHandle, &[handle.as_bytes()]);
-                self.store(|batch| batch.remove(Table::Main, key))?;
-                return Ok(Some(tables.remove_pool_handle(*handle)));
-            }
-            Command::Create { container, record, settings } => {
-                self.create(tables, *container, (record, *settings), limits)?;
-            }
-            Command::Mark { asking, container, force } => self.mark(tables, *asking, *container, *force)?,
-            Command::Forget { records } => {
-                self.store(|batch| {
-                    records.iter().for_each(|(table, key)| batch.remove(*table, key.clone()));
-                })?;
-            }
-            Command::Remove { container } => {
-                self.store(|batch| {
-                    const KINDS: [Kind; 11] = [
-                        Kind::Payer,
-                        Kind::Stranger,
-                        Kind::Export,
-                        Kind::Activity,
-                        Kind::Container,
-                        Kind::Hce,
-                        Kind::Settings,
-                        Kind::Schedule,
-                        Kind::Copy,
-                        Kind::Identities,
-                        Kind::Destroying,
-                    ];
-                    for kind in KINDS {
-                        batch.remove(Table::Main, records::key(kind, &[container.as_bytes()]));
-                    }
-                    tables.ledger.put_record(
-                        QuotaSubject::Container(*container),
-                        QuotaRecord::default(),
-                        batch,
-                    );
-                })?;
-                tables.remove_container(*container);
-                self.attributes.borrow_mut().remove(&Some(*container));
-                self.accounts.borrow_mut().close(*container);
-            }
-            Command::Copy { container, state } => {
-                tables.check_copy_change(*container, state.as_ref())?;
-                let key = records::key(Kind::Copy, &[container.as_bytes()]);
-                self.store(|batch| match state {
-                    Some(state) => batch.put(Table::Main, key, records::encode(state)),
-                    None => batch.remove(Table::Main, key),
-                })?;
-                tables.copies.remove(container);
-                tables.copies.extend(state.clone().map(|state| (*container, state)));
-            }
-            Command::Open(open) => self.open(tables, open, limits)?,
-            Command::Leave { container, handle } => {
-                let state = tables.container(*container)?;
-                let Some(open) = state.handles.get_mut(handle) else { return Ok(None) };
-                let before = open.clone();
-                (open.flags, open.revoked, open.closing) = (open.flags.left(), true, false);
-                let left =
-                    self.change_epochs(tables, *container, *handle, |epochs| Ok(epochs.leave(*handle)?));
-                if left.is_err() {
-                    tables.container(*container)?.handles.insert(*handle, before);
-                }
-                left?;
-            }
-            Command::Close { container, handle } => {
-                self.end_credit(tables, *handle)?;
-                self.change_epochs(tables, *container, *handle, |epochs| {
-                    epochs.close(*handle);
-                    Ok(())
-                })?;
-                return Ok(Some(tables.remove_open(*handle)));
-            }
-            Command::Hold { container, handle, epoch, discarded } => {
-                self.change_epochs(tables, *container, *handle, |epochs| {
-                    if let Some(range) = discarded {
-                        epochs.discarded(*handle, *range)?;
-                    }
-                    Ok(epochs.hold(*handle, *epoch).map(drop)?)
-                })?;
-            }
-            Command::Slip { container, handle, epoch } => {
-                let slip = |epochs: &mut ContainerEpochs| Ok(epochs.slip(*handle, *epoch).map(drop)?);
-                self.change_epochs(tables, *container, *handle, slip)?;
-            }
-            Command::Commit { commits } => self.commit(tables, commits)?,
-            Command::Snapshot { container, epoch, record } => {
-                self.snapshot(tables, *container, (*epoch, record), limits)?;
-            }
-            Command::Identities { container, remembered } => {
-                let key = records::key(Kind::Identities, &[container.as_bytes()]);
-                self.store(|batch| batch.put(Table::Main, key, records::encode(remembered)))?;
-            }
-            Command::Export { container, since } => {
-                let key = records::key(Kind::Export, &[container.as_bytes()]);
-                self.store(|batch| match since {
-                    Some(since) => batch.put(Table::Main, key, records::encode(since)),
-                    None => batch.remove(Table::Main, key),
-                })?;
-                tables.exports.remove(container);
-                tables.exports.extend(since.map(|since| (*container, since)));
-            }
-            Command::Quota { subject, record } => {
-                if let QuotaSubject::Container(container) = subject {
-                    tables.container(*container)?;
-                }
-                self.store(|batch| tables.ledger.put_record(*subject, *record, batch))?;
-                tables.ledger.set_record(*subject, *record);
-            }
-            Command::Debt { subject, debt } => {
-                self.store(|batch| Ledger::put_debt(*subject, *debt, batch))?;
-                tables.ledger.debts.insert(*subject, *debt);
-            }
-            Command::Credit { handle, record: Some(record) } => {
-                self.store(|batch| Book::put(*handle, Some(*record), batch))?;
-                tables.credits.grant(*handle, *record);
-            }
-            Command::Credit { handle, record: None } => self.end_credit(tables, *handle)?,
-            Command::Budget { subject, limit } => {
-                let own = (*limit != QuotaLimit::Inherited).then_some((*subject, *limit));
-                let key = records::key(Kind::Budget, &[&records::encode(subject)]);
-                self.store(|batch| match &own {
-                    Some(own) => batch.put(Table::Main, key, records::encode(own)),
-                    None => batch.remove(Table::Main, key),
-                })?;
-                tables.budgets.remove(subject);
-                tables.budgets.extend(own);
-            }
-            Command::Past(number) => {
-                self.store(|batch| batch.put(Table::Main, records::PAST.to_vec(), records::encode(number)))?;
-            }
-            Command::Release { container, epoch } => {
-                tables.unless_shown(*container, *epoch)?;
-                let state = tables.container(*container)?;
-                let key = records::snapshot_key(*container, *epoch);
-                self.store(|batch| batch.remove(Table::Main, key))?;
-                state.epochs.snapshot_destroy(*epoch);
-                state.snapshots.remove(epoch);
-            }
-            Command::Properties { container, set } => self.set_properties(tables, *container, set)?,
-            Command::Attributes { container, attributes } => {
-                self.set_attributes(*container, attributes, limits)?;
-            }
+            Command::Past(number) => self.set_past(number)?,
+            Command::Export { container, since } => self.set_export(tables, container, since)?,
+            Command::Quota { subject, record } => self.set_quota(tables, subject, record)?,
+            Command::Debt { subject, debt } => self.set_debt(tables, subject, debt)?,
+            Command::Credit { handle, record } => self.set_credit(tables, handle, record)?,
+            Command::Budget { subject, limit } => self.set_budget(tables, subject, limit)?,
         }
-        Ok(None)
+        Ok(removal)
     }
 
     /// The same, if the request of this number (0: it has none) has not been carried out before.
@@ -430,19 +231,6 @@ impl<E: Env> PoolState<E> {
         let applied = self.apply(command, limits);
         self.request.set(None);
         applied.map(drop)
-    }
-
-    fn end_credit(&self, tables: &mut Tables, handle: Uuid) -> Result<(), Refusal> {
-        if tables.credits.bytes_of(handle) > 0 {
-            self.store(|batch| Book::put(handle, None, batch))?;
-            tables.end_credit(handle);
-        }
-        Ok(())
-    }
-
-    /// What to write so that the pool has this map.
-    pub(super) fn changed_parts(&self, tables: &Tables, map: &PoolMap) -> Result<Vec<Batch>, Refusal> {
-        Ok(map_records::put(map, map_records::is_in_parts(&self.rdb)?.then_some(&tables.map)))
     }
 
     fn store(&self, fill: impl FnOnce(&mut Batch)) -> Result<(), Refusal> {
@@ -468,17 +256,5 @@ impl<E: Env> PoolState<E> {
             }
             None => self.rdb.submit(batch),
         })
-    }
-}
-
-/// Refuses what only clients of a transactional container do.
-pub fn unless_timed(state: &ContainerState) -> Result<(), Refusal> {
-    match state.settings.kind {
-        ContainerKind::Transactional => Ok(()),
-        ContainerKind::Timed => {
-            let message = "the container commits by itself; only one made with --transactional has epochs \
-                           that its users hold and commit";
-            Err(Refusal::new(Status::BAD_EPOCH, message))
-        }
     }
 }

@@ -16,7 +16,7 @@ use daos_xstream::{
 use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 use uuid::Uuid;
 
-use super::{ContainerState, PoolState};
+use super::{PoolState, containers::ContainerState};
 use crate::{
     pool_service::{
         Limits, Reach,

@@ -13,7 +13,7 @@ use daos_dsm::{rpc::control::ContainerKind, timeline::ClockLog};
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::Time;
 
-use super::{ContainerState, OpenHandle};
+use super::{containers::ContainerState, handles::OpenHandle};
 use crate::target::TICK_MS;
 
 /// Committed epochs whose time is remembered.

@@ -1,0 +1,82 @@
+//! Commands that change hard quotas, debts, credits and budgets.
+
+use daos_dsm::rpc::quotas::{QuotaLimit, QuotaSubject};
+use daos_xstream::Env;
+use uuid::Uuid;
+
+use crate::{
+    pool_service::{
+        credits::{Book, CreditRecord},
+        quotas::{Debt, Ledger, QuotaRecord},
+        state::{PoolState, Tables},
+    },
+    rdb::{
+        Table,
+        records::{self, Kind},
+    },
+    refusal::Refusal,
+};
+
+impl<E: Env> PoolState<E> {
+    pub(super) fn set_quota(
+        &self,
+        tables: &mut Tables,
+        subject: QuotaSubject,
+        record: QuotaRecord,
+    ) -> Result<(), Refusal> {
+        if let QuotaSubject::Container(container) = subject {
+            tables.container(container)?;
+        }
+        self.store(|batch| tables.ledger.put_record(subject, record, batch))?;
+        tables.ledger.set_record(subject, record);
+        Ok(())
+    }
+
+    pub(super) fn set_debt(
+        &self,
+        tables: &mut Tables,
+        subject: QuotaSubject,
+        debt: Debt,
+    ) -> Result<(), Refusal> {
+        self.store(|batch| Ledger::put_debt(subject, debt, batch))?;
+        tables.ledger.debts.insert(subject, debt);
+        Ok(())
+    }
+
+    pub(super) fn set_credit(
+        &self,
+        tables: &mut Tables,
+        handle: Uuid,
+        record: Option<CreditRecord>,
+    ) -> Result<(), Refusal> {
+        let Some(record) = record else { return self.end_credit(tables, handle) };
+        self.store(|batch| Book::put(handle, Some(record), batch))?;
+        tables.credits.grant(handle, record);
+        Ok(())
+    }
+
+    pub(super) fn end_credit(&self, tables: &mut Tables, handle: Uuid) -> Result<(), Refusal> {
+        if tables.credits.bytes_of(handle) > 0 {
+            self.store(|batch| Book::put(handle, None, batch))?;
+            tables.end_credit(handle);
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_budget(
+        &self,
+        tables: &mut Tables,
+        subject: QuotaSubject,
+        limit: QuotaLimit,
+    ) -> Result<(), Refusal> {
+        let own = (limit != QuotaLimit::Inherited).then_some((subject, limit));
+        let key = records::key(Kind::Budget, &[&records::encode(&subject)]);
+        self.store(|batch| match &own {
+            Some(own) => batch.put(Table::Main, key, records::encode(own)),
+            None => batch.remove(Table::Main, key),
+        })?;
+        tables.budgets.remove(&subject);
+        tables.budgets.extend(own);
+        Ok(())
+    }
+}
