@@ -91,6 +91,10 @@ impl Routes {
                 return Err(moving());
             }
         }
+        debug_assert!(
+            answers.iter().all(|(route, answer)| answer.is_some() || *route == Route::Unserved),
+            "an order passes a vpool over only if that has no primary"
+        );
         Ok(answers.into_iter().map(|(_, answer)| answer).collect())
     }
 

@@ -69,7 +69,11 @@ impl<T: Clone> Rounds<T> {
         let next = self.last.borrow().as_ref().map(|(began, _)| *began + INTERVAL);
         clock.sleep_until(next.unwrap_or_default()).await;
         let (began, found) = (clock.now(), round.await);
-        self.last.replace(Some((began, found.clone())));
+        let before = self.last.replace(Some((began, found.clone())));
+        assert!(
+            before.map(|(began, _)| began + INTERVAL) == next,
+            "one round of a kind is under way at a time"
+        );
         found
     }
 }

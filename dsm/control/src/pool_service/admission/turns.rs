@@ -77,7 +77,8 @@ impl Turns {
         let queue = Rc::new(Queue { head: Semaphore::new(1), window: Budget::new(WINDOW) });
         let mut queues = self.queues.borrow_mut();
         queues.retain(|_, other| other.strong_count() > 0);
-        queues.insert(uid, Rc::downgrade(&queue));
+        let other = queues.insert(uid, Rc::downgrade(&queue));
+        assert!(other.is_none(), "a user's requests are in one queue");
         queue
     }
 }

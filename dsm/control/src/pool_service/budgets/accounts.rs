@@ -199,11 +199,12 @@ impl Accounts {
         self.open(booking.account, booking.payers.1);
         let account = self.all.get_mut(&booking.account).expect("the account is open");
         account.payer = booking.payers.1;
-        for (&uid, &(_, share)) in &booking.shares {
-            match share {
+        for (&uid, &(planned_from, share)) in &booking.shares {
+            let replaced = match share {
                 0 => account.shares.remove(&uid),
                 _ => account.shares.insert(uid, share),
             };
+            assert_eq!(replaced.unwrap_or(0), planned_from, "a booking rests on the present shares");
             let (before, after) = booking.costs(uid);
             self.totals.add(uid, after);
             self.totals.subtract(uid, before);
@@ -215,7 +216,16 @@ impl Accounts {
     pub fn close(&mut self, account: Uuid) {
         if let Some((payer, _)) = self.payer(account) {
             self.book(self.plan(account, (payer, payer), payer, (u64::MAX, 0)));
-            self.all.remove(&account);
+            let closed = self.all.remove(&account);
+            assert!(
+                closed.is_some_and(|closed| closed.shares.is_empty()),
+                "a closed account leaves no share in the totals"
+            );
+            debug_assert_eq!(
+                self.totals.users().map(|uid| self.totals.of(uid)).sum::<u64>(),
+                self.sum,
+                "the totals of all users add up to the sum"
+            );
         }
     }
 }

@@ -236,7 +236,8 @@ impl<E: Env> Budgets<E> {
         }
         let standing = self.standing(pool, user.unwrap_or(payer))?;
         let owners = self.leadership.has_feature_level(3)?.then_some(owners);
-        pool.charge.set(Some(Charge { account, standing, is_free_to_grow, payers, owners }));
+        let left = pool.charge.replace(Some(Charge { account, standing, is_free_to_grow, payers, owners }));
+        assert!(left.is_none(), "a charge is for the batch of its own command");
         let applied = apply();
         pool.charge.set(None);
         applied

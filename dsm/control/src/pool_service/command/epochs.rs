@@ -49,7 +49,9 @@ impl<E: Env> PoolState<E> {
             let state = tables.container(container)?;
             unless_timed(state)?;
             undo.push((container, state.epochs.before(*handle)));
+            let hce = state.epochs.hce();
             state.epochs.commit(*handle, *epoch)?;
+            assert!(state.epochs.hce() >= hce, "a committed epoch stays committed");
             state.put_epochs(container, *handle, &mut batch);
             Ok::<(), Refusal>(())
         });
@@ -73,12 +75,13 @@ impl<E: Env> PoolState<E> {
         change: impl FnOnce(&mut ContainerEpochs) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         let state = tables.container(container)?;
-        let before = state.epochs.before(handle);
+        let (before, hce) = (state.epochs.before(handle), state.epochs.hce());
         let outcome = change(&mut state.epochs)
             .and_then(|()| self.store(|batch| state.put_epochs(container, handle, batch)));
         if outcome.is_err() {
             state.epochs.restore(before);
         }
+        assert!(state.epochs.hce() >= hce, "a committed epoch stays committed");
         outcome
     }
 }

@@ -97,6 +97,8 @@ impl<E: Env> PoolState<E> {
                 return Err(refusal);
             }
         }
+        tables.assert_sole_claim(open);
+        tables.assert_exclusion(open);
         Ok(())
     }
 
@@ -123,6 +125,11 @@ impl<E: Env> PoolState<E> {
             epochs.close(handle);
             Ok(())
         })?;
+        assert_eq!(
+            tables.credits.bytes_of(handle),
+            0,
+            "the end of a credit is stored before that of its handle"
+        );
         Ok(tables.remove_open(handle))
     }
 }

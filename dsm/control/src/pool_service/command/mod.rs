@@ -213,6 +213,7 @@ impl<E: Env> PoolState<E> {
             Command::Credit { handle, record } => self.set_credit(tables, handle, record)?,
             Command::Budget { subject, limit } => self.set_budget(tables, subject, limit)?,
         }
+        tables.assert_counted();
         Ok(removal)
     }
 
@@ -227,7 +228,8 @@ impl<E: Env> PoolState<E> {
             return Ok(());
         }
         let outcome = if let Command::Snapshot { epoch, .. } = command { epoch.0 } else { 0 };
-        self.request.set((request != 0).then_some(((request, outcome), now)));
+        let left = self.request.replace((request != 0).then_some(((request, outcome), now)));
+        assert!(left.is_none(), "a request is logged in the batch of its own command");
         let applied = self.apply(command, limits);
         self.request.set(None);
         applied.map(drop)

@@ -27,6 +27,7 @@ impl<E: Env> PoolState<E> {
         if let QuotaSubject::Container(container) = subject {
             tables.container(container)?;
         }
+        assert!(tables.ledger.is_changing, "allowances are recalled before a quota changes");
         self.store(|batch| tables.ledger.put_record(subject, record, batch))?;
         tables.ledger.set_record(subject, record);
         Ok(())

@@ -109,6 +109,13 @@ impl Tables {
         ))
     }
 
+    /// Checks a handle that has just been let in.
+    pub fn assert_sole_claim(&self, new: &Open) {
+        let handles = self.containers[&new.container].handles.values();
+        let claims = handles.filter(|open| open.flags.is_claimed() && !open.flags.is_left());
+        assert!(!new.flags.is_claimed() || claims.count() == 1, "a container has one claimed handle at most");
+    }
+
     /// Refuses a state that a copy cannot get.
     pub fn check_copy_change(&mut self, container: Uuid, state: Option<&CopyState>) -> Result<(), Refusal> {
         let Some(before) = self.copies.get(&container).map(|copy| copy.shown) else {

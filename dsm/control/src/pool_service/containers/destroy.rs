@@ -76,6 +76,10 @@ impl<E: Env> Containers<E> {
 
     /// Destroys what is marked and under way, or leaves it halted, to be taken up again after a while.
     async fn destroy_marked(&self, pool: &Rc<PoolState<E>>, container: Uuid) -> Result<(), Refusal> {
+        assert!(
+            pool.tables.borrow().destroying.get(&container).is_some_and(|how_far| how_far.under_way),
+            "a destruction begins with the mark"
+        );
         let result = self.remove_marked(pool, container).await;
         if result.is_err()
             && let Some(how_far) = pool.tables.borrow_mut().destroying.get_mut(&container)

@@ -170,6 +170,8 @@ impl Book {
         self.total -= record.bytes;
         subtract(&mut self.by_user, record.uid, record.bytes);
         subtract(&mut self.by_container, record.container, record.bytes);
+        assert!(drawn <= record.bytes, "no more is drawn than a credit has");
+        assert_eq!(self.total == 0, self.credits.is_empty(), "a credit counts until it ends, and no longer");
         self.margins.spent = self.margins.spent.saturating_add(drawn);
         news.notify_all();
         self.ended.notify_all();

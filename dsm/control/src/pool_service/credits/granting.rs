@@ -165,9 +165,13 @@ impl<E: Env> Credits<E> {
         }
         let record = Some(CreditRecord { container, uid, bytes, number });
         match self.commands.apply(pool, &Command::Credit { handle, record }) {
-            Err(refusal) if refusal.status == Status::NO_SPACE => Ok(()),
-            applied => applied.map(drop),
-        }
+            Err(refusal) if refusal.status == Status::NO_SPACE => return Ok(()),
+            applied => applied?,
+        };
+        let tables = pool.tables.borrow();
+        let is_covered = tables.credits.kept(tables.vpool_count()) >= Some(tables.credits.total());
+        assert!(is_covered || is_unfounded, "the room for a credit is kept before the credit is granted");
+        Ok(())
     }
 
     /// Counts a container that has a quota, and shares its room again, unless that was done lately. A failure only means less credit.

@@ -75,6 +75,7 @@ impl<E: Env> Recalls<E> {
             let Some(margin) = to_keep(credits.total(), room) else {
                 return Err(self.recall_all(credits));
             };
+            assert!(margin >= credits.total(), "each vpool keeps room for all credits");
             // The vpool's room lacks what was spent already.
             credits.margins.least = credits.margins.least.min(margin.saturating_add(credits.margins.spent));
             margin
@@ -98,6 +99,7 @@ impl<E: Env> Recalls<E> {
     /// Recalls the credits of a pool for a change that needs their room. Returns what that change is told.
     fn recall_all(&self, credits: &mut Book) -> Refusal {
         credits.recall_all();
+        assert!(credits.has_recalls(), "a change waits only for a recall that is under way");
         credits.embargo.prolong(self.env.clock().now());
         self.due.notify_one();
         recalling()

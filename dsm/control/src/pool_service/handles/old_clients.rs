@@ -55,6 +55,10 @@ impl<E: Env> Handles<E> {
                 && now >= state.lent_from
                 && !others_write(state, ask.handle);
             if is_lent {
+                assert!(
+                    state.cached_until <= now + WAITED_FOR,
+                    "writers wait until all that was lent is over"
+                );
                 state.cached_until = now + WAITED_FOR;
             }
             if is_lent { LENT } else { Duration::ZERO }

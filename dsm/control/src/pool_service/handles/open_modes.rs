@@ -115,6 +115,16 @@ impl Tables {
         Err(Refusal::new(if all_end { Status::TRY_AGAIN } else { Status::IN_USE }, message))
     }
 
+    /// Checks a handle that has just been let in.
+    pub fn assert_exclusion(&self, new: &Open) {
+        let mut handles = self.containers[&new.container].handles.values();
+        debug_assert!(
+            !new.flags.is_exclusive()
+                || handles.all(|open| open.flags.is_exclusive() || open.flags.is_left()),
+            "the handles of a container are all exclusive, or none is"
+        );
+    }
+
     /// Whether a handle is about to be closed. That of a process that was killed is evicted in a moment.
     pub fn is_ending(&self, handle: &Uuid, open: &OpenHandle) -> bool {
         let is_unused = self.owners.get(handle).is_some_and(|owner| owner.gone_since.is_some());

@@ -57,6 +57,7 @@ impl<E: Env> Pools<E> {
     /// Serves a pool, in place of an earlier state of it.
     pub fn add(&self, pool: Rc<PoolState<E>>) {
         self.remove(pool.uuid);
+        assert!(pool.tables.borrow().index.is_none(), "the index covers only pools that are served");
         pool.move_to(Some(&self.index));
         self.served.borrow_mut().insert(pool.uuid, pool);
     }

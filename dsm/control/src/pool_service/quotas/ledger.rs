@@ -160,6 +160,11 @@ impl Ledger {
         self.set_record(QuotaSubject::Container(container), QuotaRecord::default());
     }
 
+    /// How many connections, container handles and containers count for users.
+    pub fn counts(&self) -> [usize; 3] {
+        [&self.connections, &self.opens, &self.of_users].map(|holdings| holdings.holders.len())
+    }
+
     /// The users and groups that own a container.
     pub fn owners(&self) -> impl Iterator<Item = QuotaSubject> {
         let users = self.of_users.by_holder.keys().copied().map(QuotaSubject::User);

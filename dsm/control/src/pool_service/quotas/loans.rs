@@ -377,8 +377,8 @@ async fn grant<E: Env>(
 ) -> Result<(), Refusal> {
     let Request { container, asker, cost, .. } = request;
     let part = |limit: &Limit| (limit.room(purpose) - cost.bytes) / (2 * limit.borrowers.max(1));
-    let applying = limits.iter().filter(|limit| limit.subject.is_some() || purpose == Purpose::Write);
-    let spare = applying.map(part).min().expect("a hard quota applies");
+    let mut applying = limits.iter().filter(|limit| limit.subject.is_some() || purpose == Purpose::Write);
+    let spare = applying.clone().map(part).min().expect("a hard quota applies");
     let targets = pool.targets_for(container);
     let count = targets.ids.len().max(1) as u64;
     let (bytes, more) = match spare / 2 / count {
@@ -386,8 +386,13 @@ async fn grant<E: Env>(
         share if share < cost.bytes && cost.bytes <= 2 * spare / count => (cost.bytes, cost.bytes),
         share => (share, spare / 2 + cost.bytes),
     };
+    let lent = bytes * count + more;
+    assert!(
+        applying.all(|limit| lent <= limit.room(purpose)),
+        "a loan fits below each limit of its container"
+    );
     let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
-    sharing.bound.update(|bound| bound.map(|bound| bound.saturating_add(bytes * count + more)));
+    sharing.bound.update(|bound| bound.map(|bound| bound.saturating_add(lent)));
     pool.rdb.settled().await?;
     targets
         .tell(Order::Lend {

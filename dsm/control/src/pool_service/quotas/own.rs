@@ -201,7 +201,8 @@ impl<E: Env> Quotas<E> {
         if quota > 0 && sharing.refused.get() > begun_before {
             return Err(reached(quota));
         }
-        sharing.begun.update(|begun| begun + 1);
+        let number = sharing.begun.get() + 1;
+        sharing.begun.set(number);
         pool.rdb.settled().await?;
         let (bytes, more) = match quota {
             0 => (u64::MAX, 0),
@@ -215,11 +216,12 @@ impl<E: Env> Quotas<E> {
         pool.targets_for(container)
             .tell(Order::Allow { pool: pool.uuid, container, bytes, favoured: (asker, more) })
             .await?;
+        assert_eq!(sharing.begun.get(), number, "a container has one sharing at a time");
         if bytes == 0 {
-            sharing.refused.set(sharing.begun.get());
+            sharing.refused.set(number);
             return Err(reached(quota));
         }
-        sharing.granted.set(sharing.begun.get());
+        sharing.granted.set(number);
         Ok(())
     }
 
@@ -236,6 +238,7 @@ impl<E: Env> Quotas<E> {
             self.recalls.recall_for_quota(pool, &[container])?;
         }
         sharing.earmarked.set(kept.unwrap_or(0));
+        assert!(sharing.earmarked.get() <= left, "credits get no more than the quota has left");
         Ok(left - sharing.earmarked.get())
     }
 

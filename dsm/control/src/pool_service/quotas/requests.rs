@@ -67,6 +67,7 @@ async fn recall<E: Env>(
     let recalled = Recalled { pool, _gate: pool.locks.stop_loans().await, _drained: drained };
     let members = {
         let mut tables = pool.tables.borrow_mut();
+        assert!(!tables.ledger.is_changing, "limits and owners change one at a time");
         tables.ledger.is_changing = true;
         let members = tables.members(subject);
         members.iter().for_each(|member| tables.containers[member].sharing.forget_room());

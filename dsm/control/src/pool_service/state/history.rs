@@ -115,6 +115,14 @@ impl ContainerState {
             ranges.push(EpochRange { low, high });
             low = high.next();
         }
+        let stays = |epoch: Epoch| {
+            let range = ranges.get(ranges.partition_point(|range| range.high < epoch));
+            range.is_none_or(|range| epoch < range.low || epoch == range.high)
+        };
+        debug_assert!(
+            self.epochs.snapshots().chain(self.ages.taking.keys().copied()).all(stays),
+            "snapshots stay, also those that are being taken"
+        );
         ranges
     }
 }

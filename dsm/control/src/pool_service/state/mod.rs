@@ -14,6 +14,7 @@
 //!
 //! * Memory and the metadata store agree: both are changed in one step without suspension, or neither is.
 //! * Who owns a handle (a connection) is volatile. After a restart nobody does, until a request with the handle arrives.
+//! * The ledger counts each pool handle and each container once, and no handle that is closed.
 
 use std::{
     cell::{Cell, RefCell},
@@ -226,6 +227,15 @@ impl Tables {
             removed: BTreeMap::new(),
             removals: 0,
         }
+    }
+
+    /// Checks the state after a command.
+    pub(super) fn assert_counted(&self) {
+        let [connections, opens, containers] = self.ledger.counts();
+        assert_eq!(connections, self.handles.len(), "each pool handle counts for its user");
+        // A stored container handle whose pool handle is gone counts for nobody.
+        assert!(opens <= self.container_of.len(), "only open container handles count");
+        assert_eq!(containers, self.containers.len(), "each container counts for its owner");
     }
 }
 
