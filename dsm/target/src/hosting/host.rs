@@ -265,7 +265,7 @@ impl<E: Env> Host<E> {
     }
 
     /// Lets go of all pools: nothing is left for the next start to replay.
-    pub(crate) async fn close(&self) -> Result<(), Refusal> {
+    pub async fn close(&self) -> Result<(), Refusal> {
         self.target.pools.stopping.set(true);
         self.hosting.close_all().await;
         self.target.close().await
