@@ -273,6 +273,7 @@ impl<E: Env> Tier<E> {
         for (extent, bytes) in
             batch.iter().zip(loaded).filter_map(|(extent, bytes)| Some((extent, bytes.ok()?)))
         {
+            debug_assert_eq!(bytes.len() as u64, extent.bytes.len(), "an extent is whole in its new place");
             places.push((extent, packed.len() as u64));
             packed.extend_from_slice(bytes.as_slice());
             packed.resize(packed.len().next_multiple_of(BLOCK_BYTES), 0);

@@ -129,12 +129,22 @@ impl Holders {
         let draws = (0..4 * code.width() as u64)
             .filter_map(|draw| hash::mix(hash::mix(turn) ^ draw).checked_rem(count));
         let places = draws.chain((0..count).map(|place| (turn % count + place) % count));
+        let given = taken.len();
         let is_chosen = |holder: &&CellHolder| {
             let is_chosen = is_fit(holder) && self.admits(code, holder.rank, &taken);
             taken.extend(is_chosen.then_some(holder.rank));
             is_chosen
         };
-        places.map(|place| &self.all[&self.ranks[place as usize]]).filter(is_chosen).take(missing).collect()
+        let chosen = places
+            .map(|place| &self.all[&self.ranks[place as usize]])
+            .filter(is_chosen)
+            .take(missing)
+            .collect();
+        debug_assert!(
+            (given..taken.len()).all(|at| !taken[..at].contains(&taken[at])),
+            "an engine gets a second column of a region"
+        );
+        chosen
     }
 
     /// The same among those that are there, and `is_fit`.

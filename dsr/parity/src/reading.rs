@@ -117,6 +117,10 @@ impl<E: Env> Tier<E> {
         let mut data = IoBuffer::for_overwrite(bytes);
         for number in cells {
             let (from, to) = (start.max(cell(number).start), (start + bytes).min(cell(number).end));
+            debug_assert!(
+                rows.right[number / code.data - first] >> (number % code.data) & 1 == 1,
+                "a cell is used that does not have its checksum"
+            );
             let whole = &rows.cells[number % code.data].as_slice()[cell(number / code.data - first)];
             data.as_mut_slice()[from - start..to - start]
                 .copy_from_slice(&whole[from % CELL_BYTES..][..to - from]);

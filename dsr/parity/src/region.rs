@@ -83,7 +83,8 @@ pub struct Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.region.claimed.borrow_mut().remove(&self.rows.start);
+        let end = self.region.claimed.borrow_mut().remove(&self.rows.start);
+        assert_eq!(end, Some(self.rows.end), "a row was claimed twice");
         self.due.borrow_mut().insert(self.region.number);
     }
 }
@@ -115,6 +116,10 @@ impl Region {
     pub fn claim(self: &Rc<Self>, count: u32, due: &Due) -> Option<Claim> {
         let rows = self.next.get()..self.next.get() + count;
         (rows.end <= self.rows).then(|| {
+            assert!(
+                !self.note.borrow().columns.is_empty(),
+                "a region takes rows after it has lost its columns"
+            );
             self.next.set(rows.end);
             self.claimed.borrow_mut().insert(rows.start, rows.end);
             Claim { region: self.clone(), rows, due: due.clone() }

@@ -111,6 +111,7 @@ impl<E: Env> Tier<E> {
         if used == 0 && !region.is_claimed() {
             region.close();
             self.settle().await?;
+            assert!(!region.is_claimed(), "a region loses its columns while rows are being written");
             return Ok(self.note(region, |note| note.waste.append(&mut note.columns)).await?);
         }
         let dead = runs(&region.dead(&self.vpool.region_use(region.number)?), usize::MAX);
@@ -196,6 +197,8 @@ impl<E: Env> Tier<E> {
         }
         // A reader may still want rows that were not worth repairing.
         self.settle().await?;
+        assert!(!region.is_claimed(), "rows were claimed during a repair, and the new columns lack them");
+        assert!(region.columns() == old, "another task has changed the columns during a repair");
         region.former.replace(Some(old));
         self.note(region, |note| {
             if note.homes.is_empty() {
@@ -208,6 +211,7 @@ impl<E: Env> Tier<E> {
                 if is_worse || self.site.holders().is_leaving(column.rank) {
                     continue;
                 }
+                assert!(note.waste.contains(column), "the note has not named the file of a new column");
                 note.waste.retain(|other| other != column);
                 note.waste.push(std::mem::replace(&mut note.columns[*index], *column));
             }

@@ -138,6 +138,10 @@ impl<E: Env> Tier<E> {
                 "it is being written, or that engine has just failed",
             ));
         }
+        assert!(
+            region.columns().iter().all(|column| column.rank != rank),
+            "a column moves to an engine that has one of its region"
+        );
         let storage = self.site.holders().all[&rank].storage;
         let column = Column { rank, storage, file: new_uuid(self.site.env()) };
         let moved = self.replace(&region, &[(index, column)], pace, gives_way).await;

@@ -125,6 +125,7 @@ impl<E: Env> Shelf<E> {
 
     /// Does an errand, with a buffer of its [bytes](Step::bytes). `NOT_FOUND`: the file is gone, or cut short.
     pub async fn run(&self, errand: &Errand, cells: IoBuffer) -> Result<IoBuffer, Refusal> {
+        assert!(self.has(&errand.column), "a shelf answers for another storage");
         self.carry_out(errand, cells).await.map_err(|error| match error {
             MediaError::NotFound(_) | MediaError::Lost(_) | MediaError::BadRange { .. } => {
                 Refusal::new(Status::NOT_FOUND, error.to_string())

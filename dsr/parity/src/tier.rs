@@ -172,6 +172,11 @@ impl<E: Env> Tier<E> {
         self.logged(|| {
             let mut note = region.note.borrow().clone();
             change(&mut note);
+            // `open` would refuse such a note, and with it the vpool.
+            assert!(
+                [0, region.code.width()].contains(&note.columns.len()),
+                "a region has all its columns, or none"
+            );
             self.vpool.region_set_note(region.number, &control::encode(&note))?;
             region.note.replace(note);
             Ok(())

@@ -193,6 +193,10 @@ impl<E: Env> Leases<E> {
             }
             self.writers.borrow_mut().insert((holder, session));
         }
+        assert!(
+            self.table.borrow().refusal(holder, session, self.opening).is_none(),
+            "a lease for a session that has ended, or has yet to reclaim"
+        );
         let object = daos_types::ObjectId::from_bytes(&claim.key.object).ok_or(Status::INVALID)?;
         // A transaction that holds a key has passed the gate already.
         let is_free = !self.host.is_held(holder.0, object, claim.key.dkey.as_deref());

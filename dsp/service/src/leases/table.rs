@@ -253,6 +253,10 @@ impl Table {
 
     fn insert(&mut self, holder: Holder, Claim { id, key, mode }: Claim) {
         let session = self.sessions.get_mut(&holder).expect("a session");
+        assert!(
+            mode == Mode::Read || session.may_write,
+            "a write lease of a session that is stored as a reader"
+        );
         if let Some(known) = session.leases.get_mut(&id) {
             known.mode = known.mode.max(mode);
             return;
@@ -303,6 +307,10 @@ impl Table {
         if self.sessions.remove(&holder).is_some_and(|session| session.state == State::Reclaiming) {
             self.reclaiming -= 1;
         }
+        assert!(
+            !self.is_empty() || (self.leases, self.reclaiming, self.holders.len()) == (0, 0, 0),
+            "a lease, or the wait for a reclaim, has outlived its session"
+        );
     }
 
     /// A poll of an active session has arrived, whose mount has heard of so many recalls.

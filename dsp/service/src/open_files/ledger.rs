@@ -121,6 +121,10 @@ impl Ledger {
         if account.held == Held::default() {
             sums.handles.remove(&handle);
         }
+        assert!(
+            !sums.handles.is_empty() || sums.users.is_empty() && sums.total == Held::default(),
+            "the sums of open files have drifted from their accounts"
+        );
     }
 }
 

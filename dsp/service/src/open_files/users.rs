@@ -177,6 +177,10 @@ impl<E: Env> OpenFiles<E> {
         if users.slot_of(&key, handle.uuid, of.user).is_none() {
             let state = &mut *users.0.borrow_mut();
             let slot = state.handles.get(&handle.uuid).map_or(0, Uses::next);
+            debug_assert!(
+                state.handles.get(&handle.uuid).is_none_or(|uses| !uses.by_slot.contains_key(&slot)),
+                "a new use takes the slot of one that has not ended"
+            );
             state.begin((container, handle.uuid), slot, of);
             state.young[1].push((handle.uuid, slot, of));
             self.identify(handle);
