@@ -25,78 +25,58 @@ use daos_xstream::{Address, Class, Env, Spawn, Time, race, rpc::Status, sync::Se
 use uuid::Uuid;
 
 use self::{
-    accounts::Counting,
-    aging::Aging,
-    allowance::Allowances,
-    handle_table::HandleTable,
-    hosting::Guest,
-    lease::Lease,
-    retries::Retries,
-    scrub::Scrubber,
+    handles::handle_table::HandleTable,
+    health::scrub::Scrubber,
+    hosting::{Guest, lease::Lease},
+    object::retries::Retries,
+    orders::siblings::Siblings,
     shared::Shared,
-    siblings::Siblings,
+    space::{accounts::Counting, aging::Aging, allowance::Allowances},
     transaction::{
         coordinator::Coordinator, decisions::Decisions, executor::Executor, participant::Participant,
     },
     vpool_table::VpoolTable,
 };
 
-mod accounts;
-mod admission;
-mod aging;
-mod allowance;
-mod cost;
-mod disk_health;
-mod disk_watch;
 mod epoch_clock;
 mod fair;
-mod gate;
-mod handle;
-mod handle_table;
-mod hardware;
+mod handles;
+mod health;
+mod hooks;
 mod hosting;
-mod identity;
-mod lease;
-mod margin;
-mod marks;
-mod mending;
-mod obeyed;
 mod object;
-mod once;
 mod orders;
-mod peers;
 mod recent;
-mod retries;
-mod scrub;
-mod settling;
 mod shared;
-mod siblings;
 mod space;
-mod tending;
 mod transaction;
-mod under_way;
 mod usage;
-mod uses;
 mod visit;
 mod vpool_table;
 mod vpools;
 
-pub use aging::AgingUsage;
 pub use epoch_clock::{MARGIN_MS_MAX, SPREAD_MS, TICK_MS, ahead_for, epoch_at, time_us};
-pub use gate::{Access, Gate, GateHost, GateRecord, Gates};
-pub use handle::Handle;
-pub use hardware::{Hardware, offer_hardware};
+pub use handles::{
+    handle::Handle,
+    once::{own_object, own_values, put_own},
+};
+pub use health::{
+    marks::read_mark,
+    mending::{is_block_tier, is_heap, is_log},
+    scrub::{ScrubConfig, ScrubUsage},
+};
+pub use hooks::{
+    gate::{Access, Gate, GateHost, GateRecord, Gates},
+    hardware::{Hardware, offer_hardware},
+    tending::{Tender, Tending},
+    uses::{Caps, Chore, OpenFileLimits, OpenVpool, Reservation, UseHost, UseModule, UseTable, Uses},
+};
 pub use hosting::{Host, HostSetup, Orders, StartHost, start};
-pub use marks::read_mark;
-pub use mending::{is_block_tier, is_heap, is_log};
 pub use object::{Failed, check_awaited};
-pub use once::{own_object, own_values, put_own};
-pub use peers::Peers;
-pub use scrub::{ScrubConfig, ScrubUsage};
+pub use orders::peers::Peers;
 pub use shared::Ask;
-pub use tending::{Tender, Tending};
+pub use space::aging::AgingUsage;
 pub use usage::TargetUsage;
-pub use uses::{Caps, Chore, OpenFileLimits, OpenVpool, Reservation, UseHost, UseModule, UseTable, Uses};
 
 /// What a client is told that wants something of a pool whose share was lost with an engine.
 const LOST: &str = "what this engine had of the pool is lost: its storage was replaced";

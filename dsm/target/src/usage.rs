@@ -4,7 +4,10 @@ use daos_dsm::rpc::target::Space;
 use daos_vos::{CacheUsage, LogUsage};
 use daos_xstream::Env;
 
-use super::{AgingUsage, ScrubUsage, Target, accounts, space};
+use super::{
+    AgingUsage, ScrubUsage, Target,
+    space::{accounts, allocation as space},
+};
 
 /// How the target's shares of all pools are used.
 #[derive(Clone, Copy, Debug, Default)]

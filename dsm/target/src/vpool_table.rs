@@ -16,8 +16,13 @@ use daos_xstream::{Bug, Env, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use super::{
-    Gate, STOPPING, UseTable, accounts::Accounts, aging::History, margin::SpaceMargin, scrub::Health,
-    settling::Settling, shared::Shared, tending::Tended, transaction::Transactions,
+    Gate, STOPPING, UseTable,
+    health::scrub::Health,
+    hooks::tending::Tended,
+    object::settling::Settling,
+    shared::Shared,
+    space::{accounts::Accounts, aging::History, margin::SpaceMargin},
+    transaction::Transactions,
 };
 
 /// One opening of a vpool.

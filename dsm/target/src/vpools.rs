@@ -11,11 +11,11 @@ use daos_xstream::{Bug, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    GateRecord, Target, UseTable, gate, identity,
-    margin::{self, SpaceMargin},
+    GateRecord, Target, UseTable,
+    health::{identity, scrub::Health},
+    hooks::{gate, tending::Tended},
     pool_directory,
-    scrub::Health,
-    tending::Tended,
+    space::margin::{self, SpaceMargin},
     transaction::{Phase, Transactions},
     usage::with_counts,
     vpool_table::TargetPool,

@@ -22,8 +22,13 @@ use uuid::Uuid;
 
 use super::{Hosting, inventory::COMPLETE};
 use crate::{
-    Ask, OpenFileLimits, Orders, ScrubConfig, Target, TargetUsage, disk_health::DiskHealth,
-    disk_watch::DiskWatch, hardware, obeyed::Obeyed, pool_directory, shared::Shared, time_us,
+    Ask, OpenFileLimits, Orders, ScrubConfig, Target, TargetUsage,
+    health::{disk_health::DiskHealth, disk_watch::DiskWatch},
+    hooks::hardware,
+    orders::obeyed::Obeyed,
+    pool_directory,
+    shared::Shared,
+    time_us,
 };
 
 /// How long to wait before looking again whether another xstream's host is ready.

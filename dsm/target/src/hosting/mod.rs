@@ -31,13 +31,14 @@ use daos_xstream::{Bug, Clock, Env, Time, join_all, rpc::Status};
 use uuid::Uuid;
 
 use self::primary::{Closing, Primary};
-use super::{Target, TargetUsage, marks};
+use super::{Target, TargetUsage, health::marks};
 
 mod backlog;
 mod entry;
 mod guest;
 mod host;
 mod inventory;
+pub mod lease;
 mod primary;
 mod routing;
 

@@ -30,7 +30,7 @@ use daos_dsm_base::{
 use daos_xstream::{Bug, Class, Clock, Either, Env, Media, Spawn, race, rpc::Status, sync::Notify, timeout};
 
 use super::{Guest, ended};
-use crate::{Host, Target, marks, start_background};
+use crate::{Host, Target, health::marks, start_background};
 
 /// How long transactions may take to end before the vpool closes. The next primary finishes the others.
 const DRAIN_MAX: Duration = Duration::from_millis(60);

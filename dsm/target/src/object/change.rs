@@ -19,9 +19,8 @@ use super::{
     update::{self, Pulled},
 };
 use crate::{
-    aging::Patience,
-    cost::Change,
-    once::{self, Turn},
+    handles::once::{self, Turn},
+    space::{aging::Patience, cost::Change},
 };
 
 /// Why a change was not made.

@@ -1,4 +1,4 @@
-//! Requests that begin or end the use of an object. They wait here for keys, pages and room; the [module](crate::uses) does the rest.
+//! Requests that begin or end the use of an object. They wait here for keys, pages and room; the [module](crate::hooks::uses) does the rest.
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ use super::{
     Failed, Handle, ObjectService, Part, Waiting, check_awaited, check_permitted, check_unheld, hold_key,
     reading::Reading, transacting::unless_transactional,
 };
-use crate::{aging::Patience, transaction::holds::HoldKey};
+use crate::{space::aging::Patience, transaction::holds::HoldKey};
 
 /// Uses that a request is about.
 type Uses = SmallVec<[UseOf; 1]>;

@@ -29,9 +29,9 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
+use self::settling::{Part, Settling};
 use super::{
     Access, Handle, Target,
-    settling::{Part, Settling},
     transaction::{
         Transactions,
         holds::{HoldKey, hold_key},
@@ -47,7 +47,9 @@ mod in_use;
 mod lists;
 mod pieces;
 mod reading;
+pub mod retries;
 mod scans;
+pub mod settling;
 mod staging;
 mod transacting;
 pub(super) mod update;

@@ -7,7 +7,7 @@ use daos_dsm_base::refusal::vos_status;
 use daos_vos::{Pool, Sealed};
 use daos_xstream::{Bug, Class, Env, Spawn, rpc::Responder};
 
-use super::{super::settling::Part, Handle};
+use super::{Handle, settling::Part};
 
 /// The right to answer a read. In a timed container the answer leaves once every change that it may rest on is on media.
 pub(super) struct Reading<E: Env> {

@@ -18,8 +18,7 @@ use daos_xstream::{
 
 use super::{Failed, Handle, ObjectService, change::answer, check_awaited, check_permitted, check_unheld};
 use crate::{
-    aging::Patience,
-    cost::Change,
+    space::{aging::Patience, cost::Change},
     transaction::{
         executor::{is_long, keys_held},
         holds::HoldKey,

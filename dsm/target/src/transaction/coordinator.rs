@@ -25,7 +25,7 @@ use super::{
     decisions::{Decisions, Undone, Unfinished},
     executor::{Executor, Prepared, Role, removes},
 };
-use crate::{Handle, Peers, once, shared::Shared, siblings::Siblings};
+use crate::{Handle, Peers, handles::once, orders::siblings::Siblings, shared::Shared};
 
 /// One attempt to prepare and commit a transaction.
 struct Round {

@@ -32,13 +32,12 @@ use super::{
 };
 use crate::{
     Failed, Handle, Peers, check_awaited,
-    object::check_permitted,
-    once::{self, Turn},
+    handles::once::{self, Turn},
+    object::{check_permitted, retries::Retries},
+    orders::siblings::Siblings,
     own_object, own_values, put_own,
-    retries::Retries,
     shared::Shared,
-    siblings::Siblings,
-    under_way,
+    transaction::under_way,
     vpool_table::VpoolTable,
 };
 

@@ -37,22 +37,23 @@ use super::{
     tickets::{Ticket, Tickets},
 };
 use crate::{
-    Failed, Handle, Uses,
-    aging::{Aging, Patience},
-    check_awaited,
-    cost::Change,
-    margin::Taken,
+    Failed, Handle, Uses, check_awaited,
+    handles::once::{self, Turn},
+    hooks::uses::PutNote,
     object::{
         self, access_of, check_permitted, note_change,
+        retries::Retries,
+        settling::Settling,
         update::{self, Pulled},
         watch_of,
     },
-    once::{self, Turn},
-    retries::Retries,
-    settling::Settling,
+    orders::siblings::Siblings,
     shared::Shared,
-    siblings::Siblings,
-    uses::PutNote,
+    space::{
+        aging::{Aging, Patience},
+        cost::Change,
+        margin::Taken,
+    },
     vpool_table::VpoolTable,
 };
 

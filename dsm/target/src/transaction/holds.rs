@@ -24,7 +24,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use crate::{Reservation, settling::Part};
+use crate::{Reservation, object::settling::Part};
 
 /// How long a transaction waits for its keys.
 const TAKE_WAIT_MAX: Duration = Duration::from_secs(60);

@@ -27,7 +27,7 @@ use daos_xstream::{Either, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use self::{holds::Holds, participant::Promised, watches::Watches};
-use super::{object::Scans, recent::Recent, under_way::UnderWay};
+use super::{object::Scans, recent::Recent, transaction::under_way::UnderWay};
 
 pub mod coordinator;
 pub mod decisions;
@@ -36,6 +36,7 @@ pub mod holds;
 pub mod participant;
 mod precedence;
 mod tickets;
+pub mod under_way;
 pub mod watches;
 
 /// The phases follow each other in this order.

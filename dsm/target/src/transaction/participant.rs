@@ -29,7 +29,7 @@ use super::{
     executor::{Executor, Prepared, Role},
 };
 use crate::{
-    own_object, own_values, put_own, retries::Retries, shared::Shared, siblings::Siblings,
+    object::retries::Retries, orders::siblings::Siblings, own_object, own_values, put_own, shared::Shared,
     vpool_table::VpoolTable,
 };
 

@@ -21,7 +21,7 @@ use daos_xstream::{Rng, rpc::Status};
 use uuid::Uuid;
 
 use super::holds::{HoldKey, hold_key};
-use crate::{fair::TenantName, settling::Part};
+use crate::{fair::TenantName, object::settling::Part};
 
 /// Memory for the watches of a vpool. The oldest claims of the tenant that has most give way, so no user restarts the transactions of all others.
 const BYTES_MAX: usize = 4 << 20;

@@ -6,7 +6,7 @@ use daos_vos::Pool;
 use daos_xstream::{Env, MediaError};
 use uuid::Uuid;
 
-use super::Target;
+use crate::Target;
 
 /// Bytes of a heap's file that are asked for, and verified, together.
 const PIECE_BYTES: u64 = 1 << 20;

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! * A request is [charged](super::cost) to the target that it was sent to, before any key is held for it.
+//! * A request is [charged](crate::space::cost) to the target that it was sent to, before any key is held for it.
 //! * From then until its end it is either in the store, or [`Pending`]. So a count after a recall misses nothing.
 //! * A call that was carried out is never refused when it is repeated.
 //! * Allowances are volatile. A target that has been away has none.
@@ -27,7 +27,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{Handle, Target, check_awaited, cost::Change, object::ObjectService, once};
+use crate::{Handle, Target, check_awaited, handles::once, object::ObjectService, space::cost::Change};
 
 /// What is left of an allowance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ enum Asker {
 }
 
 /// What a target may still take for one container.
-pub(super) struct Allowance {
+pub(crate) struct Allowance {
     left: Cell<Left>,
     pending_bytes: Cell<u64>,
     /// One change at a time asks for more.
@@ -63,7 +63,7 @@ pub(super) struct Allowance {
 }
 
 /// A change that is charged, and has not ended.
-pub(super) struct Pending(Rc<Allowance>, u64);
+pub(crate) struct Pending(Rc<Allowance>, u64);
 
 impl Drop for Pending {
     fn drop(&mut self) {
@@ -181,7 +181,7 @@ impl Allowance {
 
 /// The allowances of a target, by pool and container.
 #[derive(Default)]
-pub(super) struct Allowances(RefCell<BTreeMap<(Uuid, Uuid), Rc<Allowance>>>);
+pub(crate) struct Allowances(RefCell<BTreeMap<(Uuid, Uuid), Rc<Allowance>>>);
 
 impl Allowances {
     /// That of a container. The services may have said more of it since they named its `quota`, so that never lifts a limit.
@@ -203,7 +203,7 @@ impl Allowances {
 
 impl<E: Env> Target<E> {
     /// What containers count for in hard quotas. After a `recall` each of their changes asks first.
-    pub(super) async fn weigh(
+    pub(crate) async fn weigh(
         &self,
         pool: Uuid,
         containers: &[Uuid],
@@ -238,7 +238,7 @@ impl<E: Env> Target<E> {
 
 impl<E: Env> ObjectService<E> {
     /// Charges a request, and asks the services for more as often as that takes. The caller keeps the result until the change has ended.
-    pub(super) async fn charge(
+    pub(crate) async fn charge(
         &self,
         handle: &Handle<E>,
         call: Option<CallNumber>,

@@ -20,7 +20,7 @@ use daos_vos::{
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use super::Failed;
+use crate::Failed;
 
 const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 0, kind: WriterKind::Application };
 

@@ -12,10 +12,10 @@ use daos_vos::Error;
 use daos_xstream::{Bug, Clock, Env, PeerId, rpc::Status};
 use uuid::Uuid;
 
-use super::{Handle, LOST, STOPPING, Target, recent::Recent, vpool_table::VpoolTable};
+use crate::{Handle, LOST, STOPPING, Target, recent::Recent, vpool_table::VpoolTable};
 
 /// The handles of one target.
-pub(super) struct HandleTable<E: Env> {
+pub(crate) struct HandleTable<E: Env> {
     env: E,
     pools: Rc<VpoolTable<E>>,
     known: RefCell<BTreeMap<Uuid, Rc<Handle<E>>>>,
@@ -109,7 +109,7 @@ impl<E: Env> HandleTable<E> {
 impl<E: Env> Target<E> {
     /// Keeps a handle that the service tells of, or changes what is known of it. The container's store is made if this is
     /// the first that the target hears of the container.
-    pub(super) fn install(&self, info: &HandleInfo) -> Result<Rc<Handle<E>>, Refusal> {
+    pub(crate) fn install(&self, info: &HandleInfo) -> Result<Rc<Handle<E>>, Refusal> {
         if self.pools.stopping.get() {
             return Err(Refusal::new(Status::SHUTTING_DOWN, STOPPING));
         }

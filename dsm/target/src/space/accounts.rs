@@ -25,7 +25,7 @@ use daos_xstream::{Bug, Clock, Env, Time, WallTime, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Uses, misunderstood, once, shared::Shared, visit::Visit, vpool_table::VpoolTable};
+use crate::{Uses, handles::once, misunderstood, shared::Shared, visit::Visit, vpool_table::VpoolTable};
 
 mod recount;
 
@@ -67,7 +67,7 @@ impl Totals {
 
 /// What was found out of one container.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Account {
+pub(crate) struct Account {
     /// At the last look.
     seen: Totals,
     /// As counted, less what has gone since.
@@ -106,7 +106,7 @@ impl Account {
 
 /// The accounts of a pool.
 #[derive(Default)]
-pub(super) struct Accounts {
+pub(crate) struct Accounts {
     by_container: BTreeMap<Uuid, Account>,
     /// The stored ones have been read.
     is_loaded: bool,
@@ -125,12 +125,12 @@ impl Accounts {
 }
 
 /// Bytes of data that only reads of the past see, in all containers, as last counted.
-pub(super) fn history_bytes(accounts: &Accounts) -> u64 {
+pub(crate) fn history_bytes(accounts: &Accounts) -> u64 {
     accounts.by_container.values().map(|account| account.history_bytes).sum()
 }
 
 /// The counting of one target.
-pub(super) struct Counting<E: Env> {
+pub(crate) struct Counting<E: Env> {
     env: E,
     shared: Rc<Shared<E>>,
     pools: Rc<VpoolTable<E>>,

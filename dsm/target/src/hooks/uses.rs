@@ -23,13 +23,12 @@ use daos_vos::{Batch, Error, Pool};
 use daos_xstream::{Env, join_all};
 use uuid::Uuid;
 
-use super::{
+use crate::{
     Failed, Handle, Peers, Target,
-    handle_table::HandleTable,
-    lease::Lease,
+    handles::handle_table::HandleTable,
+    hosting::lease::Lease,
     misunderstood,
-    retries::Retries,
-    settling::Part,
+    object::{retries::Retries, settling::Part},
     shared::Shared,
     transaction::{Transactions, holds::hold_key},
     vpool_table::VpoolTable,
@@ -153,14 +152,14 @@ impl OpenVpool {
 
 /// What the module may ask of its target.
 pub struct UseHost<E: Env> {
-    pub(super) env: E,
-    pub(super) shared: Rc<Shared<E>>,
-    pub(super) lease: Rc<Lease<E>>,
-    pub(super) pools: Rc<VpoolTable<E>>,
-    pub(super) handles: Rc<HandleTable<E>>,
-    pub(super) retries: Rc<Retries<E>>,
+    pub(crate) env: E,
+    pub(crate) shared: Rc<Shared<E>>,
+    pub(crate) lease: Rc<Lease<E>>,
+    pub(crate) pools: Rc<VpoolTable<E>>,
+    pub(crate) handles: Rc<HandleTable<E>>,
+    pub(crate) retries: Rc<Retries<E>>,
     /// For its transactions, which own the module.
-    pub(super) target: Weak<Target<E>>,
+    pub(crate) target: Weak<Target<E>>,
 }
 
 impl<E: Env> UseHost<E> {

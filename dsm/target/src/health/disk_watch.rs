@@ -11,7 +11,7 @@ const STANDSTILL: Duration = Duration::from_secs(10);
 
 /// What was seen of a disk, and since when.
 #[derive(Default)]
-pub(super) struct DiskWatch(Cell<(Option<u64>, Time)>);
+pub(crate) struct DiskWatch(Cell<(Option<u64>, Time)>);
 
 impl DiskWatch {
     /// Takes note of how much the disk has done, as [`Media::progress`](daos_xstream::Media::progress) says it. Refuses if it stands still.

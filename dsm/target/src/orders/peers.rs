@@ -11,7 +11,7 @@ use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, CoreId, Env, Mailbox, rpc::Status, submit_to};
 use uuid::Uuid;
 
-use super::Host;
+use crate::Host;
 
 /// The targets of this engine.
 #[derive(Clone)]

@@ -17,7 +17,7 @@ use uuid::Uuid;
 const MARK: u64 = u64::from_be_bytes(*b"vpool\0\0\0");
 
 /// The UUID of the heap that `target` makes for `pool`.
-pub(super) fn heap_uuid(pool: Uuid, target: TargetId) -> Uuid {
+pub(crate) fn heap_uuid(pool: Uuid, target: TargetId) -> Uuid {
     let (high, low) = pool.as_u64_pair();
     Uuid::from_u64_pair(high ^ (u64::from(target.rank) << 32 | u64::from(target.index)), low ^ MARK)
 }
@@ -29,7 +29,7 @@ fn maker(pool: Uuid, heap: Uuid) -> Option<TargetId> {
 }
 
 /// Refuses the heap in `directory` unless it is that of `target` in `pool`.
-pub(super) fn check(pool: Uuid, target: TargetId, directory: &str, heap: Uuid) -> Result<(), Refusal> {
+pub(crate) fn check(pool: Uuid, target: TargetId, directory: &str, heap: Uuid) -> Result<(), Refusal> {
     let owner = match maker(pool, heap) {
         _ if heap == pool => return Ok(()),
         Some(maker) if maker == target => return Ok(()),

@@ -7,13 +7,13 @@ use daos_xstream::sync::Notify;
 
 /// The transactions that a target leads in one pool.
 #[derive(Default)]
-pub(super) struct UnderWay {
+pub(crate) struct UnderWay {
     epochs: RefCell<BTreeMap<Epoch, usize>>,
     ended: Notify,
 }
 
 /// A transaction under way, until this is dropped.
-pub(super) struct Turn {
+pub(crate) struct Turn {
     under_way: Rc<UnderWay>,
     epoch: Epoch,
 }

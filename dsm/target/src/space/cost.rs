@@ -19,7 +19,7 @@ const ENTRY_BYTES_MAX: u64 = 256 << 10;
 
 /// A request that changes something.
 #[derive(Clone, Copy)]
-pub(super) enum Change<'a, 'b> {
+pub(crate) enum Change<'a, 'b> {
     One(Procedure, &'a ObjectRequest<'b>),
     Transaction(&'a [TransactPart<'b>]),
 }

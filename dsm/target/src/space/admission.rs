@@ -12,13 +12,17 @@ use daos_dsm::rpc::{credits::Draw, object::CallNumber};
 use daos_dsm_base::{refusal::Refusal, wait_canaries::LOAN_BEFORE_CREDIT};
 use daos_xstream::{Clock, Either, Env, race, rpc::Responder};
 
-use super::{Handle, allowance::Pending, check_awaited, cost::Change, margin::Taken, object::ObjectService};
+use crate::{
+    Handle, check_awaited,
+    object::ObjectService,
+    space::{allowance::Pending, cost::Change, margin::Taken},
+};
 
 /// How often a change that waits for a quota looks at its caller, its handle and its credit.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// A change that is admitted, and has not ended.
-pub(super) struct Admitted {
+pub(crate) struct Admitted {
     _charged: Option<Pending>,
     _room: Taken,
 }
@@ -26,19 +30,19 @@ pub(super) struct Admitted {
 impl<E: Env> Handle<E> {
     /// Admits a change if that takes no question. It is made in the same step, or [`admitted`](Self::admitted) follows.
     #[inline]
-    pub(super) fn admits(&self, change: Change<'_, '_>) -> bool {
+    pub(crate) fn admits(&self, change: Change<'_, '_>) -> bool {
         self.margin.admits(self.container.pool(), || change.room()) && self.allowance.take(change)
     }
 
     /// For such a change that has to wait.
-    pub(super) fn admitted(&self, change: Change<'_, '_>) -> Admitted {
+    pub(crate) fn admitted(&self, change: Change<'_, '_>) -> Admitted {
         Admitted { _charged: Some(self.allowance.pending(change)), _room: self.margin.taken(change.room()) }
     }
 }
 
 impl<E: Env> ObjectService<E> {
     /// Admits a change, and asks the services what that takes. The caller keeps the result until the change has ended.
-    pub(super) async fn admit_change(
+    pub(crate) async fn admit_change(
         &self,
         handle: &Handle<E>,
         call: Option<CallNumber>,

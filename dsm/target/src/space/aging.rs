@@ -27,9 +27,15 @@ use daos_vos::{Error, Pool, Usage};
 use daos_xstream::{Clock, Env, Spawn, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::{
-    TICK_MS, handle_table::HandleTable, lease::Lease, misunderstood, shared::Shared, transaction::Phase,
-    under_way::UnderWay, visit::Visit, vpool_table::VpoolTable,
+use crate::{
+    TICK_MS,
+    handles::handle_table::HandleTable,
+    hosting::lease::Lease,
+    misunderstood,
+    shared::Shared,
+    transaction::{Phase, under_way::UnderWay},
+    visit::Visit,
+    vpool_table::VpoolTable,
 };
 
 /// From one pass to the next, while there is room.
@@ -50,7 +56,7 @@ const KEEP_MS_FIRST: u64 = 1 << 34;
 const KEEP_MS_LEAST: u64 = TICK_MS;
 
 /// What a target knows of the history of one pool.
-pub(super) struct History {
+pub(crate) struct History {
     /// How much of the past there is room for, in milliseconds.
     keep_ms_max: Cell<u64>,
     /// How many damaged pages the last pass knew of: more of them are logged.
@@ -177,7 +183,7 @@ pub struct AgingUsage {
 }
 
 impl AgingUsage {
-    pub(super) fn and(self, other: Self) -> Self {
+    pub(crate) fn and(self, other: Self) -> Self {
         Self {
             aggregations: self.aggregations + other.aggregations,
             failures: self.failures + other.failures,
@@ -187,7 +193,7 @@ impl AgingUsage {
 }
 
 /// The aging of one target.
-pub(super) struct Aging<E: Env> {
+pub(crate) struct Aging<E: Env> {
     env: E,
     shared: Rc<Shared<E>>,
     lease: Rc<Lease<E>>,
@@ -445,7 +451,7 @@ impl<E: Env> Aging<E> {
 
 /// Since when a change has found no space.
 #[derive(Default)]
-pub(super) struct Patience(Cell<Option<Epoch>>);
+pub(crate) struct Patience(Cell<Option<Epoch>>);
 
 /// A writer that waits for space.
 struct Waiting<'a>(&'a History);

@@ -6,7 +6,7 @@ use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
 
 /// The right of one target to serve. Its host renews it.
-pub(super) struct Lease<E: Env> {
+pub(crate) struct Lease<E: Env> {
     env: E,
     /// Its pools are open, and it has finished what it had decided: clients are served.
     pub serves: Cell<bool>,

@@ -52,13 +52,13 @@ pub fn offer_hardware<E: Env>(env: &E, hardware: Box<dyn Hardware>) {
 }
 
 /// The folder of an engine without drives.
-pub(super) async fn folder<E: Env>(env: &E) -> Option<DriveEntry> {
+pub(crate) async fn folder<E: Env>(env: &E) -> Option<DriveEntry> {
     let offered = env.locals().get::<Offered>().filter(|_| env.media().capacity().is_none())?;
     offered.hardware.drives().await.ok()?.into_iter().find(|entry| entry.class == DriveEntry::FOLDER)
 }
 
 /// Carries out a request. `peer` is the other end of a link test.
-pub(super) async fn answer<E: Env>(
+pub(crate) async fn answer<E: Env>(
     env: &E,
     request: NodeRequest,
     peer: Option<Address>,

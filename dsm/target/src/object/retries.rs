@@ -7,10 +7,10 @@ use daos_vos::{Error, Pool};
 use daos_xstream::{Clock, Env};
 use uuid::Uuid;
 
-use super::{
+use crate::{
     Failed,
-    aging::{Aging, Patience},
     shared::Shared,
+    space::aging::{Aging, Patience},
     vpool_table::VpoolTable,
 };
 
@@ -18,7 +18,7 @@ use super::{
 const REPAIR_PAUSE: Duration = Duration::from_millis(5);
 
 /// Waits for what the changes of one target lack.
-pub(super) struct Retries<E: Env> {
+pub(crate) struct Retries<E: Env> {
     env: E,
     shared: Rc<Shared<E>>,
     pools: Rc<VpoolTable<E>>,

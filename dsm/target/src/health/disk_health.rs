@@ -14,7 +14,7 @@ use daos_xstream::{
     Spawn, Time, submit_to, sync::Semaphore,
 };
 
-use super::hardware;
+use crate::hooks::hardware;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The folders of the test's file: in the engine's folder, and on its drives.
@@ -22,7 +22,7 @@ const PROBES: [&str; 2] = ["disk-probe", "pools/disk-probe"];
 const PROBE_BYTES: u64 = 1 << 20;
 
 /// What the first xstream knows of the disk. The others pass their alarms on.
-pub(super) struct DiskHealth<E: Env> {
+pub(crate) struct DiskHealth<E: Env> {
     env: E,
     rank: u32,
     fault: RefCell<Option<String>>,

@@ -12,7 +12,7 @@ use daos_vos::{Pool, PoolOptions, Usage};
 use daos_xstream::{Bug, Env};
 use uuid::Uuid;
 
-use super::{Target, accounts, identity::heap_uuid};
+use crate::{Target, health::identity::heap_uuid, space::accounts};
 
 const MIB: u64 = 1 << 20;
 /// Least and most bytes of the first heap file of a one-space pool.
@@ -30,7 +30,7 @@ fn without_log(bytes: u64, log_bytes: u64) -> u64 {
 /// In a one-space pool the free space is divided between them. The memory tier gets a quarter while the pool is empty, as
 /// with fixed tiers. As the pool fills, the division follows the use. So the fuller tier reaches 90 % when the pool does,
 /// within one percent, and programs that watch each tier still warn at the right time.
-pub(super) fn tiers(usage: &Usage) -> ((u64, u64), (u64, u64)) {
+pub(crate) fn tiers(usage: &Usage) -> ((u64, u64), (u64, u64)) {
     let (heap, blocks) =
         ((usage.arena_bytes, usage.arena_bytes_free), (usage.block_bytes, usage.block_bytes_free));
     if usage.shared_bytes == 0 {
@@ -46,7 +46,7 @@ pub(super) fn tiers(usage: &Usage) -> ((u64, u64), (u64, u64)) {
 
 impl<E: Env> Target<E> {
     /// Makes a share with two fixed tiers.
-    pub(super) async fn pool_create(&self, uuid: Uuid, share: Share) -> Result<(), Refusal> {
+    pub(crate) async fn pool_create(&self, uuid: Uuid, share: Share) -> Result<(), Refusal> {
         let make = async {
             self.keep(uuid, self.new_vpool(uuid, share).await?, self.uses.new_table(), Default::default())
         };
@@ -54,7 +54,7 @@ impl<E: Env> Target<E> {
     }
 
     /// Makes a share of `bytes` whose tiers take from one space. Its first files are small, so the time does not depend on the size.
-    pub(super) async fn pool_create_shared(
+    pub(crate) async fn pool_create_shared(
         &self,
         uuid: Uuid,
         bytes: u64,
@@ -84,7 +84,7 @@ impl<E: Env> Target<E> {
     }
 
     /// Makes a share one space of at least `bytes`, its log included. Durable on return.
-    pub(super) async fn pool_resize(&self, uuid: Uuid, bytes: u64) -> Result<(), Refusal> {
+    pub(crate) async fn pool_resize(&self, uuid: Uuid, bytes: u64) -> Result<(), Refusal> {
         // The pool is not closed meanwhile, and a repeated order waits until the first one is durable.
         let _alone = self.closing.acquire().await;
         let vpool = self.pools.vpool(uuid)?;
@@ -96,7 +96,7 @@ impl<E: Env> Target<E> {
     }
 
     /// Space of a pool on this target.
-    pub(super) fn space(&self, pool: Uuid) -> Result<Space, Refusal> {
+    pub(crate) fn space(&self, pool: Uuid) -> Result<Space, Refusal> {
         let (scm, block) = tiers(&self.pools.vpool(pool)?.usage()?);
         let history = self
             .pools

@@ -12,14 +12,12 @@ use daos_vos::Container;
 use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{
+use crate::{
     STOPPING,
-    allowance::Allowance,
     fair::{Meter, Tenant},
-    margin::SpaceMargin,
-    object::Staging,
-    settling::Settling,
+    object::{Staging, settling::Settling},
     shared::Traffic,
+    space::{allowance::Allowance, margin::SpaceMargin},
     transaction::Transactions,
 };
 
@@ -38,23 +36,23 @@ pub struct Handle<E: Env> {
     /// Where its target counts bytes.
     traffic: Traffic,
     /// Counts the work of its user in its container.
-    pub(super) meter: Rc<Meter>,
+    pub(crate) meter: Rc<Meter>,
     /// Whose fair share its requests use.
-    pub(super) tenant: Rc<Tenant<E>>,
+    pub(crate) tenant: Rc<Tenant<E>>,
     /// The lowest held epoch, as far as the target was told.
     pub lhe: Cell<Epoch>,
     /// The connection over which it was used last, while that is there.
     pub user: Cell<Option<PeerId>>,
     /// What was changed in the pool and may not be on media yet.
-    pub(super) settling: Rc<Settling>,
+    pub(crate) settling: Rc<Settling>,
     /// Those of its vpool.
-    pub(super) transactions: Rc<Transactions>,
+    pub(crate) transactions: Rc<Transactions>,
     /// What the target may still take for the container.
-    pub(super) allowance: Rc<Allowance>,
+    pub(crate) allowance: Rc<Allowance>,
     /// What its vpool keeps free for credits.
-    pub(super) margin: Rc<SpaceMargin>,
+    pub(crate) margin: Rc<SpaceMargin>,
     /// Data that waits for its update.
-    pub(super) staging: Staging,
+    pub(crate) staging: Staging,
     /// The number of holds that this comes from.
     holds: Cell<u64>,
     /// The highest epoch that was flushed. Writes up to here ask the service first: it must not commit them unflushed.
@@ -67,7 +65,7 @@ pub struct Handle<E: Env> {
     pub uid: Option<u32>,
     /// The pool.
     pub pool: Uuid,
-    pub(super) container_uuid: Uuid,
+    pub(crate) container_uuid: Uuid,
     map_version: Rc<Cell<u32>>,
     /// Why nothing is written through it any more; success while that is not so.
     revoked: Cell<Status>,
@@ -75,7 +73,7 @@ pub struct Handle<E: Env> {
 
 impl<E: Env> Handle<E> {
     /// The handle that the services tell of.
-    pub(super) fn new(
+    pub(crate) fn new(
         info: &HandleInfo,
         container: Container<E>,
         (traffic, meter, tenant): (Traffic, Rc<Meter>, Rc<Tenant<E>>),
@@ -118,14 +116,14 @@ impl<E: Env> Handle<E> {
 
     /// Counts bytes that a fetch has found.
     #[inline]
-    pub(super) fn count_read(&self, bytes: u64) {
+    pub(crate) fn count_read(&self, bytes: u64) {
         self.traffic.read.add(bytes);
         self.meter.count_read(bytes);
     }
 
     /// Counts bytes of an update that was made.
     #[inline]
-    pub(super) fn count_written(&self, bytes: u64) {
+    pub(crate) fn count_written(&self, bytes: u64) {
         self.traffic.written.add(bytes);
         self.meter.count_written(bytes);
     }
@@ -153,21 +151,21 @@ impl<E: Env> Handle<E> {
     }
 
     /// Refuses everything from now on.
-    pub(super) fn revoke(&self, why: Status) {
+    pub(crate) fn revoke(&self, why: Status) {
         self.revoked.set(why);
         self.staging.clear();
     }
 
     /// Takes in what the service told of the held epochs. Answers and collectives may come in any order; a newer hold may
     /// lower the LHE, nothing else may.
-    pub(super) fn learn(&self, info: &HandleInfo) {
+    pub(crate) fn learn(&self, info: &HandleInfo) {
         let (holds, lhe) = newer_hold((self.holds.get(), self.lhe.get()), (info.holds, info.lhe));
         self.holds.set(holds);
         self.lhe.set(lhe);
     }
 
     /// Notes that what the handle has written in `range` is given up: what waits has to ask again.
-    pub(super) fn note_discarded(&self, now: Time, range: EpochRange) {
+    pub(crate) fn note_discarded(&self, now: Time, range: EpochRange) {
         let earlier = self.discarded.get().map_or(range, |(_, earlier)| earlier);
         let (low, high) = (range.low.min(earlier.low), range.high.max(earlier.high));
         self.discarded.set(Some((now, EpochRange { low, high })));
@@ -184,13 +182,13 @@ impl<E: Env> Handle<E> {
     }
 
     /// Notes that everything written up to `epoch` is being flushed, and that what is written from now on may miss it.
-    pub(super) fn flush_begins(&self, epoch: Epoch) {
+    pub(crate) fn flush_begins(&self, epoch: Epoch) {
         self.flushed.set(self.flushed.get().max(epoch));
         self.flushes.set(self.flushes.get() + 1);
     }
 
     /// Tells the service of a write at an epoch that was flushed; returns when it may be made, at once.
-    pub(super) async fn announce(
+    pub(crate) async fn announce(
         &self,
         epoch: Epoch,
         ask: impl AsyncFn(Uuid, Epoch) -> Result<(), Refusal>,

@@ -21,7 +21,7 @@ use daos_vos::Pool;
 use daos_xstream::{Env, rpc::Status, sync::Semaphore};
 use uuid::Uuid;
 
-use super::{misunderstood, shared::Shared};
+use crate::{misunderstood, shared::Shared};
 
 /// The bookmark with the margin.
 const BOOKMARK: &str = "margin";
@@ -33,7 +33,7 @@ const LOOK_PART: u64 = 4;
 const QUESTIONS_MAX: u32 = 3;
 
 /// The margin of one opening of one vpool.
-pub(super) struct SpaceMargin {
+pub(crate) struct SpaceMargin {
     bytes: Cell<u64>,
     /// What may be admitted without a look at the store.
     unchecked: Cell<u64>,
@@ -50,7 +50,7 @@ pub(super) struct SpaceMargin {
 }
 
 /// The room of a change that is admitted, and has not ended.
-pub(super) struct Taken(Rc<SpaceMargin>, u64);
+pub(crate) struct Taken(Rc<SpaceMargin>, u64);
 
 impl Drop for Taken {
     fn drop(&mut self) {
@@ -59,7 +59,7 @@ impl Drop for Taken {
 }
 
 /// The stored margin of a vpool. A damaged one counts as none, so that the vpool opens.
-pub(super) async fn load<E: Env>(vpool: &Pool<E>) -> u64 {
+pub(crate) async fn load<E: Env>(vpool: &Pool<E>) -> u64 {
     let stored = vpool.bookmark(BOOKMARK).await.ok().flatten();
     let stored = stored.filter(|_| !vpool.env().has_defect(FORGOTTEN_MARGIN));
     stored.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes)

@@ -16,10 +16,14 @@ use daos_vos::Error;
 use daos_xstream::{Bug, Clock, Env, Spawn, rpc::Status, timeout};
 use uuid::Uuid;
 
-use super::{
+use crate::{
     LOST, Target,
     transaction::executor::{Prepared, Role},
 };
+
+pub mod obeyed;
+pub mod peers;
+pub mod siblings;
 
 /// How long transactions may take to end whose container is to be destroyed. They end at once, unless media have failed.
 const QUIESCE_MAX: Duration = Duration::from_secs(30);

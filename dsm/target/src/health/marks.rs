@@ -6,9 +6,9 @@ use daos_vos::{LogMark, Pool};
 use daos_xstream::{Env, Media};
 use uuid::Uuid;
 
-use super::{Target, identity};
+use crate::{Target, health::identity};
 
-pub(super) fn in_term(term: u64, mark: LogMark) -> Mark {
+pub(crate) fn in_term(term: u64, mark: LogMark) -> Mark {
     let LogMark { generation, frame, log_offset, earlier_frame, checkpoint_steps, has_gaps } = mark;
     Mark { term, generation, frame, log_offset, earlier_frame, checkpoint_steps, has_gaps }
 }
@@ -19,7 +19,7 @@ pub async fn read_mark<E: Env>(env: &E, directory: &str) -> Result<Mark, Refusal
 }
 
 /// The same for a folder that may be empty, or hold the files of another target.
-pub(super) async fn read_mark_of<E: Env>(
+pub(crate) async fn read_mark_of<E: Env>(
     env: &E,
     pool: Uuid,
     id: TargetId,
@@ -40,7 +40,7 @@ impl<E: Env> Target<E> {
     }
 
     /// The mark of a vpool, open or not.
-    pub(super) async fn mark(&self, pool: Uuid) -> Result<Mark, Refusal> {
+    pub(crate) async fn mark(&self, pool: Uuid) -> Result<Mark, Refusal> {
         match self.marks(pool) {
             Some([_, now]) => Ok(now),
             None => read_mark_of(&self.env, pool, self.id, &self.directory(pool)).await,

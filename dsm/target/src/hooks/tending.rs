@@ -12,7 +12,7 @@ use daos_xstream::{
     sync::{Receiver, Sender, oneshot},
 };
 
-use super::Target;
+use crate::Target;
 
 /// Looks after pools.
 pub trait Tender<E: Env> {
@@ -28,7 +28,7 @@ pub trait Tender<E: Env> {
 pub struct Tending<E: Env>(pub Rc<dyn Tender<E>>);
 
 /// His work on one pool.
-pub(super) struct Tended {
+pub(crate) struct Tended {
     stop: Sender<()>,
     ended: Receiver<()>,
 }

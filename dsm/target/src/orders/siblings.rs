@@ -19,7 +19,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{Host, LOST, Peers, shared::Shared, vpool_table::VpoolTable};
+use crate::{Host, LOST, Peers, shared::Shared, vpool_table::VpoolTable};
 
 /// How long another vpool may be silent before the map is asked for.
 const SILENCE: Duration = Duration::from_millis(200);
@@ -27,7 +27,7 @@ const SILENCE: Duration = Duration::from_millis(200);
 const MAP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The other vpools, as one target reaches them.
-pub(super) struct Siblings<E: Env> {
+pub(crate) struct Siblings<E: Env> {
     env: E,
     shared: Rc<Shared<E>>,
     pools: Rc<VpoolTable<E>>,

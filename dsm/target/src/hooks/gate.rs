@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * A read passes the gate when it is served, and a change in the step that makes it. A transaction over several vpools passes in the
-//!   step that takes its keys. What a [note](super::uses) wants removed passes like the change of a client.
+//!   step that takes its keys. What a [note](crate::hooks::uses) wants removed passes like the change of a client.
 //! * No transaction waits at a gate while it holds a key. It is refused, and its client repeats it.
 //! * A gate belongs to one opening of one vpool. It has its records before the vpool serves.
 
@@ -24,7 +24,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{
+use crate::{
     Handle, Target, misunderstood, own_object, own_values, put_own, transaction::Transactions,
     vpool_table::VpoolTable,
 };
@@ -104,7 +104,7 @@ async fn load_container<E: Env>(container: &Container<E>) -> Result<Vec<GateReco
 }
 
 /// The records of a vpool that is being opened.
-pub(super) async fn load<E: Env>(vpool: &Pool<E>) -> Result<Vec<GateRecord>, Error> {
+pub(crate) async fn load<E: Env>(vpool: &Pool<E>) -> Result<Vec<GateRecord>, Error> {
     use daos_xstream::Spawn;
     let mut all = Vec::new();
     for container in
@@ -209,7 +209,7 @@ impl<E: Env> VpoolTable<E> {
 
 impl<E: Env> Target<E> {
     /// The gate of a vpool that has opened, if the xstream has such a module.
-    pub(super) fn new_gate(
+    pub(crate) fn new_gate(
         &self,
         pool: Uuid,
         transactions: &Rc<Transactions>,
@@ -221,7 +221,7 @@ impl<E: Env> Target<E> {
     }
 
     /// Has clients store what they keep back of a container.
-    pub(super) async fn drain_gate(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
+    pub(crate) async fn drain_gate(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
         self.lease.check_serves()?;
         let (own, clock) = (self.pools.transactions(pool)?, self.env.clock());
         let Some(gate) = self.pools.gate(pool) else { return Ok(()) };

@@ -17,7 +17,7 @@ use daos_xstream::{Bug, Clock, Env, Time, WallTime, race, sync::Notify};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{shared::Shared, visit::Visit, vpool_table::VpoolTable};
+use crate::{shared::Shared, visit::Visit, vpool_table::VpoolTable};
 
 /// Faults of one pass that are logged one by one.
 const FAULTS_LOGGED: u64 = 20;
@@ -84,7 +84,7 @@ impl Progress {
 
 /// What the scrubber knows of a pool.
 #[derive(Debug)]
-pub(super) struct Health {
+pub(crate) struct Health {
     /// When the next pass begins.
     due: Cell<Time>,
     /// Faults that the last pass found; while the next one is under way, that one if it has found more.
@@ -132,7 +132,7 @@ pub struct ScrubUsage {
 }
 
 /// The scrubber of one target.
-pub(super) struct Scrubber<E: Env> {
+pub(crate) struct Scrubber<E: Env> {
     env: E,
     shared: Rc<Shared<E>>,
     pools: Rc<VpoolTable<E>>,

@@ -1,0 +1,19 @@
+//! The space of a vpool: its size, which changes get room, and how room comes back.
+//!
+//! | Part | Job |
+//! |---|---|
+//! | [`allocation`] | makes, grows and reports a pool's space on this target |
+//! | [`cost`] | says what a change is charged |
+//! | [`allowance`] | keeps a container within its quotas |
+//! | [`margin`] | keeps room free for what mounts have gathered |
+//! | [`admission`] | admits a change under both |
+//! | [`accounts`] | counts how much of each container is history |
+//! | [`aging`] | aggregates history, and so gives space back |
+
+pub mod accounts;
+mod admission;
+pub mod aging;
+pub mod allocation;
+pub mod allowance;
+pub mod cost;
+pub mod margin;
