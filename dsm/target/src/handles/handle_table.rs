@@ -45,6 +45,17 @@ impl<E: Env> HandleTable<E> {
         self.revoked.has(handle)
     }
 
+    /// Whether the connection that has used a handle last is still there.
+    pub fn is_in_use(&self, handle: Uuid) -> bool {
+        self.get(handle).is_some_and(|known| known.user.get().is_some())
+    }
+
+    /// Those of `handles` that the target remembers as revoked.
+    pub fn revoked_among(&self, mut handles: Vec<Uuid>) -> Vec<Uuid> {
+        handles.retain(|handle| self.is_revoked(*handle));
+        handles
+    }
+
     pub fn count(&self) -> usize {
         self.known.borrow().len()
     }
