@@ -108,6 +108,10 @@ impl EpochClock {
     /// The same if this clock may be so far off. Near the end of a tick that is a time in the next one.
     #[inline]
     fn early_with(&self, margin: Margin, now: Time) -> Option<Time> {
+        debug_assert!(
+            margin.start_ms + margin.end_ms <= MARGINS_MS_MAX,
+            "the margins leave no time for changes"
+        );
         let time = now.0 / 1_000_000 + self.ahead.get();
         let sure = (time + margin.end_ms) / TICK_MS * TICK_MS + SPREAD_MS + margin.start_ms;
         (time < sure).then(|| Time(sure.saturating_sub(self.ahead.get()).saturating_mul(1_000_000)))

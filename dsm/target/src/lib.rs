@@ -228,6 +228,7 @@ impl<E: Env> Target<E> {
     fn forget_what_was_said(&self) {
         self.handles.matching(|_| true).iter().for_each(|handle| self.handles.set_aside(handle));
         self.pools.open.borrow().values().for_each(|pool| pool.history.look_again_at_all());
+        assert_eq!(self.handles.count(), 0, "a handle keeps an allowance that no recall reaches");
         self.allowances.forget(|_| true);
     }
 

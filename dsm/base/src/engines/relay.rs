@@ -103,6 +103,7 @@ impl<E: Env> Engines<E> {
     }
 
     async fn send_to(&self, relay: &Vec<Address>, group: Vec<Waiting>) {
+        assert!(group.len() <= ORDERS_MAX, "the answers of a relay may not fit into a message");
         let (orders, senders): (Vec<_>, Vec<_>) = group.into_iter().unzip();
         let clock = self.caller.env().clock();
         let call = self.call(&self.caller, None, std::slice::from_ref(relay), procedure::RELAY, &orders);

@@ -152,7 +152,8 @@ impl<E: Env> Handle<E> {
 
     /// Refuses everything from now on.
     pub(crate) fn revoke(&self, why: Status) {
-        self.revoked.set(why);
+        let before = self.revoked.replace(why);
+        assert!(before == Status::OK && why != Status::OK, "a handle is revoked once, and for good");
         self.staging.clear();
     }
 

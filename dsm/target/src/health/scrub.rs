@@ -311,6 +311,7 @@ impl<E: Env> Scrubber<E> {
                 tracing::warn!(%pool, target = self.env.core().0, %error, "scrubbing was cut short; it will be tried again");
             }
         }
-        health.progress.replace(Some(progress));
+        let other = health.progress.replace(Some(progress));
+        assert!(other.is_none(), "two passes have scrubbed one vpool at a time");
     }
 }

@@ -25,7 +25,8 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use crate::{
-    Handle, Target, misunderstood, own_object, own_values, put_own, transaction::Transactions,
+    Handle, Target, misunderstood, own_object, own_values, put_own,
+    transaction::{Phase, Transactions},
     vpool_table::VpoolTable,
 };
 
@@ -153,6 +154,7 @@ impl<E: Env> GateHost<E> {
     }
 
     /// Stores the record of a handle, or removes it. `value` is asked in the step of the change. Returns when that is on media.
+    /// To be called within [`run`](Self::run).
     pub async fn store(
         &self,
         (container, handle): (Uuid, Uuid),
@@ -161,6 +163,8 @@ impl<E: Env> GateHost<E> {
         let target = self.target()?;
         let vpool = target.pools.vpool(self.pool)?;
         let put = || {
+            let is_open = self.transactions.upgrade().is_some_and(|own| own.phase() != Phase::Closed);
+            assert!(is_open, "a gate stores a record after its opening of the vpool has closed");
             let store = vpool.container_open(container)?;
             let (oldest, value) = (store.oldest_readable()?, value());
             Ok(store.reserved_transaction(|tx| {

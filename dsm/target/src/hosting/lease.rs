@@ -22,7 +22,8 @@ impl<E: Env> Lease<E> {
     /// Begins to serve, for as long as `other` lasts.
     pub fn begin_like(&self, other: &Self) {
         self.until.set(other.until.get());
-        self.serves.set(true);
+        let has_served = self.serves.replace(true);
+        assert!(!has_served, "a primary begins to serve once in its term");
     }
 
     /// Serves until then. True: the lease had run out, and holds again.

@@ -133,7 +133,13 @@ impl<E: Env> Hosting<E> {
         let before = self.primaries.borrow_mut().insert(primary.vpool, primary.clone());
         assert!(before.is_none(), "vpool {} has two primaries on one xstream", primary.vpool);
         self.guests.borrow_mut().insert((primary.target.id, primary.vpool.pool), primary.target.clone());
-        self.terms.borrow_mut().insert(primary.vpool, (primary.term, false));
+        let last = self.terms.borrow_mut().insert(primary.vpool, (primary.term, false));
+        assert!(
+            last.is_none_or(|(last, _)| last < primary.term) || primary.target.env.planted(Bug::ReopenedTerm),
+            "term {} of vpool {} begins after it has ended",
+            primary.term,
+            primary.vpool
+        );
     }
 
     fn remove(&self, primary: &Primary<E>, is_clean: bool) {

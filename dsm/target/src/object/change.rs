@@ -80,6 +80,7 @@ fn make<E: Env>(
     data: &Pulled,
     writer: Writer,
 ) -> Result<Sealed, Failed> {
+    debug_assert!(handle.check_open().is_ok(), "a change is made through a revoked handle");
     if handle.is_timed()
         && !target.pools.admits(handle.pool, &access_of(handle.container_uuid, handle.uuid, request, true))
     {

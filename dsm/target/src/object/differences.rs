@@ -176,6 +176,10 @@ fn behind_own(place: &Start) -> Option<Start> {
 /// Ends a page. `reached` lies behind all that it has.
 fn end(mut page: DifferencesPage, reached: Option<Start>, room: usize) -> Result<DifferencesPage, Refusal> {
     if let Some(reached) = reached.filter(|reached| reached.bytes_max() <= room) {
+        assert!(
+            behind_own(&reached).is_none_or(|behind| behind == reached),
+            "a comparison pauses at a key of the target's own, which holds a handle"
+        );
         page.resume = Resume::At(reached);
     }
     match (page.done, &page.resume) {

@@ -86,6 +86,7 @@ impl Staging {
     /// The data of an update, if it was staged and is still there.
     pub(super) fn take(&self, peer: PeerId, ticket: u64, request: &ObjectRequest<'_>) -> Option<Pulled> {
         let staged = self.extents.borrow_mut().remove(&(peer, ticket))?;
+        debug_assert!(self.is_swept.get(), "no task would have dropped a staged extent");
         (place_of(request) == Some(staged.place)).then_some(staged.data)
     }
 

@@ -85,9 +85,10 @@ impl Obeyed {
             // It was not carried out, and may be when it comes again.
             Err(refusal) if refusal.status.retry_helps() => drop(self.orders.borrow_mut().remove(&place)),
             _ => {
-                if let Some(known) = self.orders.borrow_mut().get_mut(&place) {
-                    known.answer = Some(answer.clone());
-                }
+                let mut orders = self.orders.borrow_mut();
+                let known = orders.get_mut(&place).expect("an order is known until it has its answer");
+                let first = known.answer.replace(answer.clone());
+                assert!(first.is_none(), "an order was carried out twice");
             }
         }
         self.ended.notify_all();

@@ -318,6 +318,7 @@ async fn store<E: Env>(vpool: &Pool<E>, accounts: &RefCell<Accounts>) -> Result<
     if !accounts.borrow().is_dirty {
         return Ok(());
     }
+    assert!(accounts.borrow().is_loaded, "the stored counts are overwritten before they were read");
     let mut large: Vec<(Uuid, Account)> = accounts.borrow().by_container.clone().into_iter().collect();
     large.retain(|(_, account)| account.seen.is_large());
     large.sort_by_key(|(_, account)| Reverse(account.seen.records));

@@ -98,6 +98,7 @@ impl<E: Env> ObjectService<E> {
     }
 
     fn draw_of(&self, handle: &Handle<E>, call: Option<CallNumber>, change: Change<'_, '_>) -> Draw {
+        assert!(change.is_gathered(), "only a gathered change draws on a credit");
         let ordinal = self.target.siblings.ordinal(handle.pool);
         Draw { bytes: change.room(), call: call.map(|call| ((ordinal, call.client, call.slot), call.number)) }
     }

@@ -404,6 +404,8 @@ impl<E: Env> Aging<E> {
             return Ok(());
         }
         let now = self.shared.epoch_now()?;
+        // `follow_advice` knows of one container only.
+        assert!(history.advised.1.is_idle(), "two containers of a vpool are aggregated at a time");
         history.advised.0.set(container);
         let _advised = history.advised.1.begin(now);
         let mut ranges =

@@ -165,7 +165,8 @@ impl Allowance {
             return Err(refusal.clone());
         }
         self.questions.update(|questions| questions + 1);
-        self.asker.set(Asker::Waiting(cost));
+        let before = self.asker.replace(Asker::Waiting(cost));
+        assert_eq!(before, Asker::Nobody, "two changes ask for one allowance at a time");
         let asking = Asking(self, cost);
         match (ask(cost, turn.clone()).await, asking.end()) {
             (Err(refusal), None) => {

@@ -186,6 +186,7 @@ impl SpaceMargin {
         draw: Draw,
         insists: bool,
     ) -> Result<Option<Taken>, Refusal> {
+        assert!(self.is_kept(), "a vpool without a margin asks to draw on a credit");
         // Before the question: the credit may end before the answer is here.
         let taken = self.taken(draw.bytes);
         self.unchecked.set(0);
@@ -208,6 +209,7 @@ impl SpaceMargin {
             // An earlier attempt may have written it, and failed to flush.
             let _ = vpool.flush().await?;
         }
+        assert_eq!(self.bytes.get(), bytes, "advice from before the order has lowered the margin");
         Ok(bytes.min(self.room(vpool)))
     }
 }

@@ -200,6 +200,10 @@ impl<E: Env> Coordinator<E> {
         ordinal: u32,
         if_held: IfHeld,
     ) -> Result<Prepared, Refusal> {
+        assert!(
+            handle.transactions.leading.borrow().contains(&round.transaction),
+            "a vpool is prepared for a round that is not under way"
+        );
         let (share, (here, role)) = ((&round.shares[&ordinal], handle.uuid), round.own);
         match ordinal == here {
             true => self.executor.prepare(&handle.transactions, share, (role, if_held)).await,
@@ -245,6 +249,7 @@ impl<E: Env> Coordinator<E> {
     }
 
     async fn prepare_in_order(&self, handle: &Handle<E>, round: &mut Round) -> Result<Prepared, Refusal> {
+        assert!(round.asked.is_empty(), "two rounds have one ID");
         let (ordinals, mut newest): (Vec<u32>, _) = (round.shares.keys().copied().collect(), Epoch::ZERO);
         for ordinal in ordinals {
             round.asked.push(ordinal);
@@ -277,7 +282,8 @@ impl<E: Env> Coordinator<E> {
         own.holds.release(round.transaction);
         join_all(others.map(release)).await;
         own.release(round.transaction);
-        own.leading.borrow_mut().remove(&round.transaction);
+        let was_under_way = own.leading.borrow_mut().remove(&round.transaction);
+        assert!(was_under_way, "a round has ended before its last message");
     }
 
     /// Has a vpool let go of a transaction.

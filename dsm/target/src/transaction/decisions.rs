@@ -164,7 +164,8 @@ impl<E: Env> Decisions<E> {
         let Some((place, sealed, turn)) = self.retries.with_room(vpool, handle.pool, decide).await? else {
             return Ok(self.done_before(handle).await?);
         };
-        own.places.borrow_mut().insert(place);
+        let was_free = own.places.borrow_mut().insert(place);
+        assert!(was_free, "a decision has overwritten one that is not carried out yet");
         let done = match vpool.persisted(sealed).await {
             Ok(_) => self.finish(handle.pool, container, &place.to_be_bytes(), decision).await,
             Err(error) => Err(error.into()),

@@ -125,6 +125,7 @@ fn make(
     stored: &[Pulled],
     put_note: PutNote,
 ) -> Result<(), Error> {
+    debug_assert!(stored.is_empty() || stored.len() == parts.len(), "stored extents go to the wrong parts");
     let inline = Pulled::default();
     for (index, part) in parts.iter().enumerate().filter(|(_, part)| part.changes()) {
         match part.procedure {
@@ -280,6 +281,11 @@ impl<E: Env> Executor<E> {
         stored: &[Pulled],
         seen_empty: bool,
     ) -> Result<Sealed, Failed> {
+        debug_assert!(handle.check_open().is_ok(), "a transaction is made through a revoked handle");
+        debug_assert!(
+            parts.iter().all(|part| part.target == parts[0].target),
+            "one transaction of the store has parts of several targets"
+        );
         let (epoch, container) = (self.shared.epoch_of_change()?, &handle.container);
         let (oldest, at) = (container.oldest_readable()?, (handle.pool, handle.container_uuid()));
         // With its keys held, it has passed the gate already.

@@ -81,7 +81,9 @@ impl Holds {
             self.released.notified().await;
         }
         let mut held = self.held.borrow_mut();
+        let count = held.len() + keys.len();
         held.extend(keys.into_iter().map(|key| (key, transaction)));
+        assert_eq!(held.len(), count, "two transactions hold one key");
         self.count.set(held.len());
     }
 

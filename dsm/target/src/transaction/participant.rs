@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    Transactions,
+    Phase, Transactions,
     executor::{Executor, Prepared, Role},
 };
 use crate::{
@@ -237,6 +237,7 @@ impl<E: Env> Participant<E> {
 
     /// Holds again what a container had promised when its vpool stopped.
     pub async fn renew_promises(&self, own: &Transactions, container: &Container<E>) -> Result<(), Refusal> {
+        assert_eq!(own.phase(), Phase::Recovering, "a vpool serves before it holds its promised keys again");
         for (_, bytes) in own_values(container, promises()).await? {
             let corrupt = |_| Refusal::new(Status::CORRUPT, "a promise cannot be understood");
             let promise: Promise = postcard::from_bytes(&bytes).map_err(corrupt)?;

@@ -100,6 +100,10 @@ impl Precedence {
         let mut all = self.0.borrow_mut();
         let own =
             all.iter().position(|contender| contender.is_about(access) && contender.handle == access.handle);
+        debug_assert!(
+            all.iter().filter(|contender| contender.is_about(access)).count() <= 1,
+            "a dkey has two contenders"
+        );
         own.is_some_and(|own| matches!(all.swap_remove(own).state, State::Favoured { .. }))
     }
 }

@@ -25,6 +25,11 @@ impl UnderWay {
         Turn { under_way: self.clone(), epoch }
     }
 
+    /// Whether none is under way.
+    pub fn is_idle(&self) -> bool {
+        self.epochs.borrow().is_empty()
+    }
+
     /// Waits until all with this epoch or an earlier one are done.
     pub async fn wait(&self, epoch: Epoch) {
         while self.epochs.borrow().keys().next().is_some_and(|first| *first <= epoch) {

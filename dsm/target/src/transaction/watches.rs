@@ -79,7 +79,8 @@ impl Watches {
             stamp
         });
         self.count(tenant, |bytes| bytes + bytes_of(&key));
-        self.claims.borrow_mut().insert((tenant, stamp), key.0);
+        let before = self.claims.borrow_mut().insert((tenant, stamp), key.0);
+        assert!(before.is_none(), "a stamp was given twice");
         let mut keys = self.keys.borrow_mut();
         let watch =
             keys.entry((key.0, stamp)).or_insert_with(|| Watch { key, tenants: Vec::with_capacity(1) });
@@ -122,6 +123,11 @@ impl Watches {
         part: Part<'_>,
         changes_heads: impl Fn() -> bool,
     ) {
+        debug_assert_eq!(
+            self.bytes.get() == 0,
+            self.stamps.borrow().is_empty(),
+            "a watch that nobody pays for would outlive a change of its key"
+        );
         if self.bytes.get() == 0 || self.first_of(container, object).is_none() {
             return;
         }
