@@ -5,6 +5,7 @@ mod audit;
 mod background;
 mod budgets;
 mod caching;
+mod callers;
 mod common;
 mod damaged_pages;
 mod destroy;
