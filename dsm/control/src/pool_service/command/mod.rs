@@ -1,9 +1,15 @@
 //! Commands: every change of a pool's metadata.
 //!
 //! ```text
-//! pool.rs, containers.rs, handles.rs, epochs.rs, snapshots.rs, quotas.rs   what each command checks, stores and changes
-//! applying.rs                                                              the way of a request's command to its pool
-//! activity.rs, strangers.rs                                                records that go into the batch of a command
+//! applying.rs    the way of a request's command to its pool
+//! activity.rs    what was last done to a container, stored in the batch of the command
+//! strangers.rs   the mark of a stranger, stored in the same way
+//! pool.rs        commands about the map, the size, the replica sets and the access list
+//! containers.rs  commands about containers
+//! handles.rs     commands that open and close handles
+//! epochs.rs      commands that hold and commit epochs
+//! snapshots.rs   commands about snapshots
+//! quotas.rs      commands about hard quotas, debts, credits and budgets
 //! ```
 //!
 //! # Invariants

@@ -81,7 +81,9 @@ impl<E: Env> PoolState<E> {
         })?;
         tables.floors.extend(floors.iter().cloned());
         rows.iter().for_each(|(ordinal, row)| tables.rows[*ordinal as usize].clone_from(row));
-        map.into_iter().for_each(|map| tables.map.clone_from(map));
+        if let Some(map) = map {
+            tables.map.clone_from(map);
+        }
         Ok(())
     }
 
