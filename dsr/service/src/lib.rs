@@ -46,8 +46,9 @@ use daos_xstream::{Copier, Env, rpc::Endpoint};
 
 use placer::Scattering;
 pub use primary::{
+    link::states::LinkState,
     salvage::UNREAD_REPLICA,
-    sender::{CopyError, Sender},
+    sender::{Resumable, ResyncError, Sender},
     senders::Senders,
     session::Destination,
 };
@@ -57,8 +58,8 @@ pub use records::{
     stamp::Stamp,
 };
 pub use resync::{
-    differences::LATE_COMPARISON, filling::UNPROVEN_RESYNC, marks::BELIEVED_REGIONS, pace::Pace,
-    progress::UNFLUSHED_PROGRESS,
+    differences::LATE_COMPARISON, marks::BELIEVED_REGIONS, pace::Pace, progress::UNFLUSHED_PROGRESS,
+    transfer::UNPROVEN_RESYNC,
 };
 pub use secondary::{
     commit::UNTOLD_FAILURE,

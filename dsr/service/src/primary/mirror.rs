@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * Every change passes all senders that there were when it began. A new sender starts its resync when the older changes have ended.
-//! * A session that has been in sync ends only when the leader says so, or with the term.
+//! * A secondary that was reported as in sync leaves only when the leader says so (`set`), or with the fence.
 //! * Once it is fenced nothing is written, here or there.
 
 use std::{
@@ -29,7 +29,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{at_rest, sender::Sender, senders::Senders, session::Destination};
+use super::{fenced, sender::Sender, senders::Senders, session::Destination};
 use crate::{
     records::{absences::Absences, stamp::Stamp},
     vpools::Vpools,
@@ -62,6 +62,8 @@ struct Slot {
     engine: Option<u32>,
     session: Option<u64>,
     state: CopyState,
+    /// The session was reported as in sync, so the leader may count on its secondary, even if that is lost by now.
+    is_counted_on: bool,
     begun: Time,
     /// Ends when all changes that do not pass its sender have ended. `None`: they have.
     older_changes: Option<Rc<sync::Semaphore>>,
@@ -131,9 +133,24 @@ impl<E: Env> Mirror<E> {
         self.senders.borrow().clone()
     }
 
+    pub fn is_fenced(&self) -> bool {
+        self.is_fenced.get()
+    }
+
+    /// Whether each secondary that the leader may count on still has all acknowledged writes. The canary that breaks this has a check of its own.
+    fn keeps_in_sync_set(&self) -> bool {
+        let (slots, senders) = (self.slots.borrow(), self.senders.borrow());
+        let is_kept =
+            |(slot, sender): (&Slot, &Sender<E>)| !slot.is_counted_on || sender.state().is_complete();
+        slots.iter().zip(senders.iter()).all(is_kept)
+            || self.is_fenced.get()
+            || self.endpoint.env().planted(Bug::ForgottenStrike)
+    }
+
     /// See [`Copier::carry_out`].
     pub fn carry_out(&self, path: &str, change: Change, own: Box<dyn FnOnce() -> Doing>) -> Doing {
         let (mirror, held) = (self.this(), self.changes.borrow().0.clone());
+        debug_assert!(self.keeps_in_sync_set(), "a write misses a secondary that was reported as in sync");
         let is_of_blocks = service::is_block_tier(path);
         let own = move || -> Doing {
             let doing = own();
@@ -147,7 +164,7 @@ impl<E: Env> Mirror<E> {
             })
         };
         match self.is_fenced.get() && !matches!(change, Change::Close) {
-            true => Box::pin(std::future::ready(Err(at_rest()))),
+            true => Box::pin(std::future::ready(Err(fenced()))),
             false => self.senders().carry_out(path, change, Box::new(own)),
         }
     }
@@ -178,6 +195,7 @@ impl<E: Env> Mirror<E> {
         let mut slots = self.slots.borrow_mut();
         if slots[index].session == Some(session) && slots[index].state != CopyState::Lost {
             slots[index].state = state;
+            slots[index].is_counted_on |= state == CopyState::Whole;
             drop(slots);
             (self.listener)(news);
         }
@@ -191,6 +209,7 @@ impl<E: Env> Mirror<E> {
     fn assign(&self, index: usize, to: &SessionTo, state: CopyState) {
         let slot = &mut self.slots.borrow_mut()[index];
         (slot.engine, slot.session, slot.state) = (Some(to.engine), Some(to.session), state);
+        slot.is_counted_on = state == CopyState::Whole;
         slot.begun = self.endpoint.env().clock().now();
     }
 
@@ -203,7 +222,7 @@ impl<E: Env> Mirror<E> {
         if !self.is_resyncing(index, to.session) {
             return;
         }
-        let copied = sender.copy_to(destination(&to), to.session, to.is_behind).await;
+        let copied = sender.resync(destination(&to), to.session, to.is_behind).await;
         match copied {
             _ if !self.is_resyncing(index, to.session) => {}
             Ok(()) => {
@@ -213,7 +232,7 @@ impl<E: Env> Mirror<E> {
             Err(error) => {
                 tracing::warn!(vpool = %self.vpool, engine = to.engine, %error, "a replica could not be resynced");
                 // Nobody counts on it yet, so no write waits for the leader.
-                sender.strike_off();
+                sender.drop_secondary();
                 self.note(index, to.session, CopyState::Lost, MirrorNews::ResyncEnded);
             }
         }
@@ -222,7 +241,7 @@ impl<E: Env> Mirror<E> {
     async fn watch(&self, index: usize, session: u64) {
         if self.senders()[index].lost().await {
             if self.endpoint.env().planted(Bug::ForgottenStrike) {
-                return self.senders()[index].strike_off();
+                return self.senders()[index].drop_secondary();
             }
             self.note(index, session, CopyState::Lost, MirrorNews::SecondaryLost);
         }
@@ -232,11 +251,12 @@ impl<E: Env> Mirror<E> {
         let (sender, env) = (self.senders().get(index)?.clone(), self.endpoint.env());
         self.slots.borrow_mut()[index].engine = Some(to.engine);
         let asked = sender.differences(destination(&to), to.session, to.is_behind);
-        let doubts = timeout(env.clock(), env.clock().now() + RESUME_MAX, asked).await.ok()??;
-        if self.is_fenced.get() {
+        let resumable = timeout(env.clock(), env.clock().now() + RESUME_MAX, asked).await.ok()??;
+        // A list of secondaries that comes while the primary opens may have taken the slot.
+        if self.is_fenced.get() || self.slots.borrow()[index].session.is_some() {
             return None;
         }
-        sender.resume(destination(&to), to.session, doubts);
+        sender.resume(destination(&to), to.session, resumable);
         tracing::info!(engine = to.engine, session = to.session, "a replica stays in sync");
         self.assign(index, &to, CopyState::Whole);
         let mirror = self.clone();
@@ -269,8 +289,8 @@ impl<E: Env> service::Mirror for Mirror<E> {
         }
         for (slot, sender) in self.slots.borrow_mut().iter_mut().zip(self.senders().iter()) {
             if slot.session.take_if(|session| sessions.iter().all(|to| to.session != *session)).is_some() {
-                slot.state = CopyState::None;
-                sender.strike_off();
+                (slot.state, slot.is_counted_on) = (CopyState::None, false);
+                sender.drop_secondary();
             }
         }
         for to in sessions.iter().filter(|to| !to.addresses.is_empty()) {
@@ -290,7 +310,7 @@ impl<E: Env> service::Mirror for Mirror<E> {
                 .scheduler()
                 .spawn(Class::Rebuild, "resync", async move { mirror.resync(index, to).await });
         }
-        self.senders().iter().for_each(|sender| sender.stop(is_paused));
+        self.senders().iter().for_each(|sender| sender.pause(is_paused));
     }
 
     fn follow(&self, policy: ResyncPolicy) {
@@ -299,6 +319,10 @@ impl<E: Env> service::Mirror for Mirror<E> {
     }
 
     fn reports(&self) -> Vec<SessionReport> {
+        assert!(
+            self.keeps_in_sync_set(),
+            "a secondary that was reported as in sync has left without the leader"
+        );
         let now = self.endpoint.env().clock().now();
         let report = |(slot, sender): (&Slot, &Sender<E>)| {
             let ((done, bytes), elapsed_ms) = (sender.copied(), now.since(slot.begun).as_millis() as u64);
@@ -315,14 +339,14 @@ impl<E: Env> service::Mirror for Mirror<E> {
         for (slot, sender) in self.slots.borrow_mut().iter_mut().zip(self.senders().iter()) {
             if slot.session.is_some() && slot.state == CopyState::None {
                 slot.state = CopyState::Lost;
-                sender.strike_off();
+                sender.drop_secondary();
             }
         }
     }
 
     fn settle(&self) -> Work<()> {
         let senders = self.senders();
-        Box::pin(async move { drop(join_all(senders.iter().map(Sender::settle)).await) })
+        Box::pin(async move { drop(join_all(senders.iter().map(Sender::clear_dirty_regions)).await) })
     }
 
     fn fence(&self) {

@@ -7,7 +7,7 @@ use daos_xstream::{Class, Clock, Defect, Either, Env, MediaError, Spawn, race};
 
 use super::{
     sender::Inner,
-    session::{Destination, Session, State},
+    session::{Destination, Session},
 };
 
 /// A replica that was replaced while it was away is removed unread.
@@ -42,29 +42,29 @@ impl<E: Env> Salvage<E> {
 impl<E: Env> Inner<E> {
     /// Whether the pass for this removal is complete. Begins it, unless it is under way.
     pub fn salvage(self: &Rc<Self>, removal: u64, replica: Destination) -> bool {
-        if let Some(known) = self.salvages.borrow().get(&removal) {
-            return *known.phase.borrow() == Phase::Done && !self.rests.get();
+        if let Some(known) = self.repair.salvage(removal) {
+            return *known.phase.borrow() == Phase::Done && !self.link.is_fenced();
         }
-        if self.rests.get() {
+        if self.link.is_fenced() {
             return false;
         }
-        let session = Rc::new(Session::new(&self.endpoint, self.vpool, replica, 0));
+        let session = Rc::new(self.new_session(replica, 0));
         let (inner, salvage) = (self.clone(), Rc::new(Salvage { session, phase: Phase::Preparing.into() }));
-        self.salvages.borrow_mut().insert(removal, salvage.clone());
+        self.repair.add_salvage(removal, &salvage);
         self.endpoint.env().scheduler().spawn(Class::Rebuild, "salvage", async move {
-            let is_lost = salvage.session.until(|state| state != State::Copying);
+            let is_lost = salvage.session.until_inactive();
             match race(is_lost, inner.verify_all(&salvage)).await {
-                Either::Second(Ok(())) if salvage.session.state() == State::Copying => {
+                Either::Second(Ok(())) if salvage.session.is_active() => {
                     salvage.phase.replace(Phase::Done);
                 }
-                _ if inner.rests.get() => {}
+                _ if inner.link.is_fenced() => {}
                 _ => {
                     let (vpool, place) = (inner.vpool, salvage.session.place());
                     tracing::warn!(%vpool, ?place, "a replica stays, because damage here could not be taken from it yet; check the network and the device");
                     salvage.phase.replace(Phase::Failed);
                     let clock = inner.endpoint.env().clock();
                     clock.sleep_until(clock.now() + AGAIN).await;
-                    inner.salvages.borrow_mut().remove(&removal);
+                    inner.repair.remove_salvage(removal);
                 }
             }
         });
@@ -77,8 +77,13 @@ impl<E: Env> Inner<E> {
         // The heap leads to the blocks.
         files.sort_by_key(|path| is_block_tier(path));
         let verify = async |path: &str| {
-            self.mend_blocks((path, self.size_of(path).await?), false, |_| true, || self.pace.is_stopped())
-                .await
+            self.verify_blocks(
+                (path, self.size_of(path).await?),
+                false,
+                |_| true,
+                || self.resync.pace.is_stopped(),
+            )
+            .await
         };
         // Replicas vouch for a damaged page table only while all that are asked are in sync.
         for path in files.iter().filter(|path| is_heap(path)) {

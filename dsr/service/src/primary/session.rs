@@ -1,12 +1,13 @@
-//! The way to the holder of one copy.
+//! One session with a secondary: its calls, their repetition, and when it gives up.
 //!
 //! # Invariants
 //!
-//! * A change is repeated until the holder has answered, or until the copy does not matter any more.
-//! * Who gives up his storage hears that a change has failed, unless the copy has it.
+//! * A change is repeated until the secondary has answered, the session has given up, or it has ended.
+//! * After the fence a change fails, unless the secondary has it.
+//! * `Dropped` and `Fenced` are final.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::BTreeSet,
     ops::Range,
     rc::Rc,
@@ -22,9 +23,12 @@ use daos_xstream::{
 use uuid::Uuid;
 use zerocopy::IntoBytes;
 
-use super::{at_rest, line::Part};
+use super::fenced;
 use crate::{
-    records::doubts::{Doubts, RUNS_MAX},
+    records::{
+        doubts::{Doubts, RUNS_MAX},
+        part::Part,
+    },
     resync::budget::Booking,
     wire::{
         Asked, FLAG_REMOTE, Step, Told,
@@ -60,8 +64,9 @@ pub struct Session<E: Env> {
     last: Cell<u64>,
     /// Changes whose answer has not come yet.
     under_way: RefCell<BTreeSet<u64>>,
-    state: Cell<State>,
+    state: Cell<SessionState>,
     changed: Notify,
+    listener: OnceCell<Box<dyn Fn()>>,
     /// What the holder has noted as in doubt, by changes that are not before `since`.
     noted: RefCell<Doubts>,
     since: Cell<u64>,
@@ -72,17 +77,23 @@ pub struct Session<E: Env> {
     pub telling: Rc<Semaphore>,
 }
 
-/// How a session goes on.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum State {
-    /// The holder takes changes.
-    Copying,
-    /// The holder does not take changes any more. They wait until the system has struck the copy off.
+/// What the changes that wait for a session go by. They may outlast the link's interest in it, so it has a state of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionState {
+    /// The secondary takes changes.
+    Active,
+    /// The session has given up. Changes wait until it ends.
     Lost,
-    /// Nobody waits for the copy any more.
-    StruckOff,
-    /// The engine serves nobody any more. Changes that have not reached the copy fail.
-    GivenUp,
+    /// It has ended, and changes go on without the secondary.
+    Dropped,
+    /// It has ended with the term. Changes that have not reached the secondary fail.
+    Fenced,
+}
+
+impl SessionState {
+    pub fn has_ended(self) -> bool {
+        matches!(self, Self::Dropped | Self::Fenced)
+    }
 }
 
 /// Whether another attempt cannot help.
@@ -119,7 +130,8 @@ impl<E: Env> Session<E> {
             number,
             last: Cell::new(0),
             under_way: RefCell::default(),
-            state: Cell::new(State::Copying),
+            state: Cell::new(SessionState::Active),
+            listener: OnceCell::new(),
             changed: Notify::new(),
             noted: RefCell::default(),
             since: Cell::new(0),
@@ -174,9 +186,12 @@ impl<E: Env> Session<E> {
         self.holder.addresses.first()
     }
 
-    /// How it goes on.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> SessionState {
         self.state.get()
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.state() == SessionState::Active
     }
 
     /// Whether the holder has noted that the storages may differ there.
@@ -203,17 +218,12 @@ impl<E: Env> Session<E> {
     pub async fn read(&self, procedure: u8, path: &str, bytes: Range<u64>) -> Result<IoBuffer, RpcError> {
         let (clock, mut attempts) = (self.endpoint.env().clock(), 0);
         let begun = clock.now();
-        while self.state() == State::Copying {
-            match race(
-                self.until(|state| state != State::Copying),
-                self.try_read(procedure, path, bytes.clone()),
-            )
-            .await
-            {
+        while self.is_active() {
+            match race(self.until_inactive(), self.try_read(procedure, path, bytes.clone())).await {
                 Either::First(()) => {}
-                Either::Second(Err(RpcError::TimedOut)) => self.set(State::Lost),
+                Either::Second(Err(RpcError::TimedOut)) => self.give_up(),
                 Either::Second(Err(error)) if !is_final(&error) && clock.now().since(begun) > ATTEMPT => {
-                    self.set(State::Lost)
+                    self.give_up()
                 }
                 // Nobody ends the session of a replica that is only consulted.
                 Either::Second(Err(error))
@@ -244,15 +254,37 @@ impl<E: Env> Session<E> {
         Ok(copy)
     }
 
-    /// It goes on so.
-    pub fn set(&self, state: State) {
-        self.state.set(state);
+    /// Has `listener` called in the step in which the session gives up.
+    pub fn on_give_up(&self, listener: impl Fn() + 'static) {
+        self.listener.get_or_init(|| Box::new(listener));
+    }
+
+    /// The secondary is lost. A session that has given up or ended stays as it is.
+    pub fn give_up(&self) {
+        if self.is_active() {
+            self.state.set(SessionState::Lost);
+            self.changed.notify_all();
+            self.listener.get().inspect(|listener| listener());
+        }
+    }
+
+    /// Ends it as `Dropped` or `Fenced`.
+    pub fn end(&self, end: SessionState) {
+        let before = self.state.replace(end);
+        assert!(end.has_ended() && !before.has_ended(), "a session that was {before:?} ends as {end:?}");
         self.changed.notify_all();
     }
 
-    /// Returns when its state is one of these.
-    pub async fn until(&self, is_wanted: impl Fn(State) -> bool) {
-        while !is_wanted(self.state.get()) {
+    /// Returns when it has given up or ended.
+    pub async fn until_inactive(&self) {
+        while self.is_active() {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Returns when it has ended.
+    pub async fn until_ended(&self) {
+        while !self.state().has_ended() {
             self.changed.notified().await;
         }
     }
@@ -272,12 +304,11 @@ impl<E: Env> Session<E> {
         let number = self.last.get() + 1;
         self.last.set(number);
         let under_way = UnderWay::begin(&self.under_way, number);
-        let is_over = |state| matches!(state, State::StruckOff | State::GivenUp);
-        let brought = race(self.bring(number, path, step, bytes), self.until(is_over)).await;
+        let brought = race(self.bring(number, path, step, bytes), self.until_ended()).await;
         drop(under_way);
         match brought {
             Either::First(said) => Ok(said),
-            Either::Second(()) if self.state.get() == State::GivenUp => Err(at_rest()),
+            Either::Second(()) if self.state() == SessionState::Fenced => Err(fenced()),
             Either::Second(()) => Ok(false),
         }
     }
@@ -303,9 +334,7 @@ impl<E: Env> Session<E> {
             };
             if gives_up {
                 tracing::warn!(%error, "the copy of this storage is not whole any more");
-                if self.state.get() == State::Copying {
-                    self.set(State::Lost);
-                }
+                self.give_up();
                 return std::future::pending().await;
             }
             clock.sleep_until(clock.now() + PAUSE).await;

@@ -18,10 +18,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     doubts::{Compact, Doubts},
+    part::Part,
     sealed,
     stamp::{Stamp, StampId},
 };
-use crate::primary::{at_rest, line::Part};
+use crate::primary::fenced;
 
 /// Canary: the primary changes a region before the stored list has it.
 pub const LATE_ABSENCE: Defect = Defect::Named("late-absence");
@@ -192,7 +193,7 @@ impl<E: Env> Absences<E> {
         let wanted = self.version.get();
         let _alone = self.storing.acquire().await;
         if self.is_ended.get() {
-            return Err(at_rest());
+            return Err(fenced());
         }
         if self.stored.get() < wanted {
             let (version, list) = self.snapshot();

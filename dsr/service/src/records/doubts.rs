@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use encoding::Compact;
 
-use crate::primary::line::Part;
+use super::part::Part;
 
 /// Storages are compared in pieces of this size.
 pub const PIECE_BYTES: u64 = 1 << 20;

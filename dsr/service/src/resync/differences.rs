@@ -8,10 +8,10 @@ use std::{cell::RefCell, collections::BTreeMap, ops::Range};
 
 use daos_xstream::{BLOCK_BYTES, Clock, Defect, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
 
-use super::filling::bring;
+use super::transfer::bring;
 use crate::{
-    primary::{line::Part, sender::Inner, session::Session},
-    records::doubts::PIECE_BYTES,
+    primary::{sender::Inner, session::Session},
+    records::{doubts::PIECE_BYTES, part::Part},
     wire::{Step, hash_of, procedure},
 };
 
@@ -84,14 +84,14 @@ impl<E: Env> Inner<E> {
         found: Differences,
     ) -> Result<(), MediaError> {
         let (found, env) = (found.into_inner(), self.endpoint.env());
-        self.mend_blocks((path, size), false, |start| found.contains_key(&(start / PIECE_BYTES)), || false)
+        self.verify_blocks((path, size), false, |start| found.contains_key(&(start / PIECE_BYTES)), || false)
             .await?;
         let are_neighbours = |one: u64, next: u64| one + BLOCK_BYTES as u64 == next;
         for run in
             found.values().flat_map(|blocks| blocks.chunk_by(|one, next| are_neighbours(one.0, next.0)))
         {
             let bytes = run[0].0..run[0].0 + (run.len() * BLOCK_BYTES) as u64;
-            let closed = self.line.close(Part { path: path.to_owned(), bytes: bytes.clone() }).await;
+            let lock = self.resync.cursor.lock(Part { path: path.to_owned(), bytes: bytes.clone() }).await;
             let begun = env.clock().now();
             let Some(own) = read(&env.media().open(path, OpenOptions::default()).await?, bytes).await? else {
                 continue;
@@ -105,8 +105,8 @@ impl<E: Env> Inner<E> {
                     .copy(path.to_owned(), bring(offset, part.len() as u64), Some(IoBuffer::copy_of(part)))
                     .await?;
             }
-            drop(closed);
-            self.pace.next(&self.endpoint, env.clock().now().since(begun)).await;
+            drop(lock);
+            self.resync.pace.next(&self.endpoint, env.clock().now().since(begun)).await;
         }
         Ok(())
     }

@@ -53,7 +53,7 @@ impl<E: Env> Inner<E> {
 
     /// Whether a replica still has what it had when it was in sync last: in this term, or else when that began.
     pub async fn can_catch_up(&self, session: &Session<E>, doubts: &Doubts, is_of_this_term: bool) -> bool {
-        let had = if is_of_this_term { self.in_sync_until.get() } else { self.found_mark() };
+        let had = if is_of_this_term { self.link.last_mark() } else { self.found_mark() };
         let Some(had) = had else { return true };
         self.judge(session.mark().await, |there| {
             !there.has_gaps

@@ -13,10 +13,11 @@ use daos_xstream::{Clock, Defect, Env, IoBuffer, MediaError, MediaFile, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    primary::{line::Part, sender::Inner, session::Session},
+    primary::{sender::Inner, session::Session},
     records::{
         absences::Departure,
         doubts::{Compact, Doubts, PIECE_BYTES},
+        part::Part,
         stamp::StampId,
     },
     wire::{Step, greeting::Greeting},
@@ -91,11 +92,11 @@ impl<E: Env> Inner<E> {
     /// The best source that the replica's mark agrees with.
     pub async fn source_for(&self, session: &Session<E>, there: &Greeting, is_behind: bool) -> Source {
         let stamp = there.stamp();
-        let doubts = self.doubts_about(stamp.as_ref(), is_behind);
+        let doubts = self.regions_of(stamp.as_ref(), is_behind);
         let (source, agrees) = if doubts.count().is_some() {
-            let is_of_this_term = stamp.is_some_and(|stamp| stamp.life == self.life.get());
+            let is_of_this_term = stamp.is_some_and(|stamp| stamp.life == self.dirty.term_id());
             (Source::Sender, self.can_catch_up(session, &doubts, is_of_this_term).await)
-        } else if let Some(absent) = there.past().and_then(|(id, _)| self.absences.get()?.find(id)) {
+        } else if let Some(absent) = there.past().and_then(|(id, _)| self.dirty.absences()?.find(id)) {
             (Source::Absences, self.is_as_it_left(session, there, &absent).await)
         } else {
             return Source::Nobody;
@@ -108,17 +109,16 @@ impl<E: Env> Inner<E> {
 
     /// To be called in the step in which the session begins to get changes.
     pub fn plan(&self, source: Source, there: &Greeting, is_behind: bool) -> Plan {
-        let known = self.absences.get().zip(there.past());
+        let known = self.dirty.absences().zip(there.past());
         let listed =
             known.and_then(|(absences, (id, own))| Some(absences.find(id)?.changed.0.and(own.clone())));
         known.inspect(|(absences, (id, _))| absences.forget(|other| other == *id));
         let mut plan = Plan::new(match (source, listed) {
-            (Source::Sender, _) => self.doubts_about(there.stamp().as_ref(), is_behind),
+            (Source::Sender, _) => self.regions_of(there.stamp().as_ref(), is_behind),
             (Source::Absences, Some(listed)) => {
                 // This sender's own dirty regions may have all that an earlier resync has copied already.
-                self.doubts.take();
-                self.whole_in.set(None);
-                self.has_settled.set(true);
+                self.dirty.replace(Doubts::default());
+                self.link.forget_last_in_sync();
                 listed
             }
             _ => Doubts::everything(),
@@ -126,7 +126,7 @@ impl<E: Env> Inner<E> {
         if there.is_current {
             // A catch-up must not become a full comparison when it breaks off.
             plan.due.set(self.endpoint.env().clock().now() + INTERVAL * u32::from(plan.is_full));
-            plan.first = self.line.next_number();
+            plan.first = self.resync.cursor.next_number();
         }
         if let Some(unfinished) = &there.unfinished {
             (plan.unproven, plan.is_full) =
@@ -145,9 +145,9 @@ impl<E: Env> Inner<E> {
         let env = self.endpoint.env();
         // A record names all that is copied after it, so each file begins with one.
         let is_due = env.clock().now() >= plan.due.get() || offset == 0 && plan.is_recorded.get();
-        let Some(absences) = self.absences.get().filter(|_| is_due) else { return Ok(()) };
+        let Some(absences) = self.dirty.absences().filter(|_| is_due) else { return Ok(()) };
         // The changes of this session stay in it: the next primary may lack them, after an accepted loss.
-        let (mut left, mut unproven) = (self.doubts.borrow().clone(), Doubts::default());
+        let (mut left, mut unproven) = (self.dirty.regions().clone(), Doubts::default());
         left.settle(plan.first);
         if !plan.is_recorded.replace(true) {
             absences.depart(session.number, Departure::Resyncing, Some(Default::default()), left.clone());
@@ -158,7 +158,7 @@ impl<E: Env> Inner<E> {
             left.touch(&part(path, range.start.max(offset)..range.end), 0);
             unproven.touch(&part(path, range.start..range.end.min(offset)), 0);
         }
-        let all = plan.doubts.clone().and(self.doubts.borrow().clone());
+        let all = plan.doubts.clone().and(self.dirty.regions().clone());
         for other in self.files().await?.into_iter().filter(|other| other.as_str() >= path) {
             let size = self.size_of(&other).await?;
             plan.unproven
@@ -172,7 +172,7 @@ impl<E: Env> Inner<E> {
         if !env.has_defect(UNFLUSHED_PROGRESS) {
             file.flush().await?;
         }
-        let id = StampId { life: self.life.get(), session: Some(session.number) };
+        let id = StampId { life: self.dirty.term_id(), session: Some(session.number) };
         let record = control::encode(&Unfinished {
             id,
             left: Compact(left),

@@ -14,10 +14,10 @@ use uuid::Uuid;
 
 use super::{older_state::OlderState, once::Once, regions::Kept, undo::is_undo};
 use crate::{
-    primary::line::Part,
     records::{
         absences::List,
         doubts::Doubts,
+        part::Part,
         stamp::{Copied, Stamp, StampId},
     },
     resync::progress::Unfinished,

@@ -12,8 +12,7 @@ use uuid::Uuid;
 
 use super::held::Session;
 use crate::{
-    primary::line::Part,
-    records::{doubts::Doubts, sealed},
+    records::{doubts::Doubts, part::Part, sealed},
     resync::progress::{self, Unfinished},
 };
 

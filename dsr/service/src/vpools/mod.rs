@@ -26,7 +26,7 @@ use daos_xstream::{Change, Choose, Copier, Doing, Env, IoBuffer, Mending, rpc::E
 use uuid::Uuid;
 
 use crate::{
-    primary::{at_rest, mirror::Mirror, senders::Senders},
+    primary::{fenced, mirror::Mirror, senders::Senders},
     records::stamp::Stamp,
     secondary::holder::Holder,
 };
@@ -148,7 +148,7 @@ impl<E: Env> Copier for Vpools<E> {
     fn carry_out(&self, path: &str, change: Change, own: Box<dyn FnOnce() -> Doing>) -> Doing {
         match self.mirror(path) {
             Some(mirror) => mirror.carry_out(path, change, own),
-            None => Box::pin(ready(Err(at_rest()))),
+            None => Box::pin(ready(Err(fenced()))),
         }
     }
 

@@ -6,7 +6,7 @@ use daos_xstream::{BLOCK_BYTES, Commit, FileCommit, Payload};
 use serde::{Deserialize, Serialize};
 
 use super::Step;
-use crate::{primary::line::Part, secondary::held::WRITE_BYTES_MAX};
+use crate::{records::part::Part, secondary::held::WRITE_BYTES_MAX};
 
 /// What a commit does to one file, as it travels.
 #[derive(Clone, Debug, Serialize, Deserialize)]

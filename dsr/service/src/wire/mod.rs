@@ -11,7 +11,7 @@ use daos_xstream::{Env, Spawn, is_zero};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{primary::line::Part, records::doubts::Doubts};
+use crate::records::{doubts::Doubts, part::Part};
 
 /// Procedures of [`module::COPY`](daos_xstream::rpc::module::COPY). The handle of a call is the pool, and its target the vpool's ordinal.
 pub mod procedure {

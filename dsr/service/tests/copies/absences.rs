@@ -9,22 +9,22 @@ const MIB: u64 = PIECE_BYTES;
 const FILE_BYTES: u64 = 5_000_000_000_000 / MIB * MIB;
 
 /// Three replicas of one sparse file.
-struct Three {
-    sim: Simulation,
-    nodes: [Node; 3],
+pub struct Three {
+    pub sim: Simulation,
+    pub nodes: [Node; 3],
     primary: usize,
     /// By the node that each sends to.
-    senders: Senders<SimEnv>,
+    pub senders: Senders<SimEnv>,
     number: Cell<u64>,
     written: Vec<u64>,
 }
 
-fn path() -> String {
+pub fn path() -> String {
     format!("{}/blocks", VPOOL.folder())
 }
 
 impl Three {
-    fn new(seed: u64, defect: Option<Defect>) -> Self {
+    pub fn new(seed: u64, defect: Option<Defect>) -> Self {
         let sim = Simulation::new(seed, Config::default());
         defect.inspect(|defect| sim.plant(*defect));
         let nodes = [(); 3].map(|()| sim.add_node(1));
@@ -44,17 +44,17 @@ impl Three {
         three
     }
 
-    fn next_number(&self) -> u64 {
+    pub fn next_number(&self) -> u64 {
         self.number.update(|number| number + 1);
         self.number.get()
     }
 
-    fn run(&self, milliseconds: u64) {
+    pub fn run(&self, milliseconds: u64) {
         self.sim.run_for(Duration::from_millis(milliseconds)).expect("it goes on");
     }
 
     /// All lose their power, and this one serves next.
-    fn next_term(&mut self, primary: usize) {
+    pub fn next_term(&mut self, primary: usize) {
         for (index, node) in self.nodes.iter().enumerate() {
             node.kill(Loss::Power);
             node.restart();
@@ -85,15 +85,17 @@ impl Three {
     fn begin_resync(&self, to: usize) -> u64 {
         let (sender, number) = (&self.senders[to], self.next_number());
         self.nodes[self.primary].start(|_| {
-            let copied = sender.copy_to(destination(&self.nodes[to]), number, false);
+            let copied = sender.resync(destination(&self.nodes[to]), number, false);
             async move { copied.await.expect("copied") }
         });
         self.sim.run_until(Duration::from_secs(9), || sender.copied().1 > 0).expect("it begins");
-        sender.bytes_in_doubt()
+        sender.bytes_to_compare()
     }
 
     fn until_whole(&self, to: usize) {
-        self.sim.run_until(Duration::from_secs(99), || self.senders[to].is_whole()).expect("it ends");
+        self.sim
+            .run_until(Duration::from_secs(99), || self.senders[to].state().is_complete())
+            .expect("it ends");
     }
 
     fn catch_up(&self, to: usize) {
@@ -102,7 +104,7 @@ impl Three {
     }
 
     /// Makes the two secondaries.
-    fn in_sync(self) -> Self {
+    pub fn in_sync(self) -> Self {
         for to in [1, 2] {
             self.begin_resync(to);
             self.until_whole(to);
@@ -130,7 +132,7 @@ impl Three {
         places
     }
 
-    fn write(&mut self, places: Vec<u64>) {
+    pub fn write(&mut self, places: Vec<u64>) {
         let writing = self.begin_writing(places);
         self.sim.run_until(Duration::from_secs(999), || Rc::strong_count(&writing) == 1).expect("it ends");
     }
@@ -147,7 +149,7 @@ impl Three {
 
 fn all_become_equal(seed: u64, defect: Option<Defect>) -> bool {
     let mut three = Three::new(seed, defect).in_sync();
-    three.senders[2].strike_off();
+    three.senders[2].drop_secondary();
     three.run(three.sim.choose(2) * 4000);
     let mut has_secondary = true;
     for _ in 0..3 {
@@ -175,7 +177,7 @@ fn an_absent_replica_gets_the_changes_of_all_terms() {
 #[test]
 fn after_100_gib_and_another_primary_less_than_three_times_that_is_compared() {
     let mut three = Three::new(1, None).in_sync();
-    three.senders[2].strike_off();
+    three.senders[2].drop_secondary();
     for primary in [1, 1] {
         three.write(
             three

@@ -84,7 +84,7 @@ impl Pair {
         let ((node, sender), is_whole) = (&self.engines[rank], Rc::new(Cell::new(false)));
         node.start(|_| {
             let (copied, is_whole) =
-                (sender.copy_to(destination(&self.engines[1 - rank].0), 1, false), is_whole.clone());
+                (sender.resync(destination(&self.engines[1 - rank].0), 1, false), is_whole.clone());
             async move { is_whole.set(copied.await.is_ok()) }
         });
         is_whole
@@ -149,11 +149,11 @@ fn a_stopped_copy_keeps_its_progress_and_holds_up_no_write() {
     let pair = Pair::new(None);
     let (sender, ended, is_whole) = (&pair.engines[0].1, pair.write(0, 1), pair.copy(0));
     pair.time_until(|| sender.copied().0 > 100 * PIECE_BYTES);
-    sender.stop(true);
+    sender.pause(true);
     let (copied, written) = (sender.copied().0, ended.get());
     pair.time_until(|| ended.get() > written + 500);
     assert!((copied..=copied + PIECE_BYTES).contains(&sender.copied().0) && !is_whole.get());
-    sender.stop(false);
+    sender.pause(false);
     pair.time_until(|| {
         assert!(sender.copied().0 >= copied, "it has begun anew");
         is_whole.get()

@@ -2,6 +2,7 @@
 
 mod absences;
 mod applications;
+mod link;
 mod transit;
 
 use std::{
@@ -12,7 +13,7 @@ use std::{
 };
 
 use daos_dsm::rpc::hosting::VpoolName;
-use daos_dsr_service::{Destination, Holder, PIECE_BYTES, Sender, Senders, Stamp};
+use daos_dsr_service::{Destination, Holder, LinkState, PIECE_BYTES, Sender, Senders, Stamp};
 use daos_types::{Checksum, Cookie, Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType, Writer, WriterKind};
 use daos_vos::{
     Conflict, Data, Error, FetchRequest, Fetched, KeyUpdate, MediaKind, Pool, PoolOptions, Update, Value,
@@ -121,7 +122,7 @@ fn a_copy_opens_with_all_that_was_acknowledged() {
                         clock.clock().sleep_until(clock.clock().now() + begins).await;
                         done.set(false);
                         before.borrow_mut().clear();
-                        sender.copy_to(place.clone(), session, false).await.expect("copied");
+                        sender.resync(place.clone(), session, false).await.expect("copied");
                         done.set(true);
                     }
                 });
@@ -215,7 +216,7 @@ fn differences(seed: u64, bug: Option<Bug>) -> (usize, usize) {
             for _ in 0..3 {
                 env.scheduler().spawn(Class::Service, "scribble", scribble(env.clone()));
             }
-            senders[0].copy_to(place, 1, false).await.expect("copied");
+            senders[0].resync(place, 1, false).await.expect("copied");
             done.set(true);
             std::future::pending().await
         }

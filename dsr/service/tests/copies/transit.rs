@@ -15,12 +15,12 @@ fn is_equal_after(damaged: u32, bug: Option<Bug>) -> Option<bool> {
         env.media().copy_to(Rc::new(sender.clone()));
         let options = OpenOptions { create_new: true, size: PIECE_BYTES, ..OpenOptions::default() };
         let file = env.media().open(&data(VPOOL), options).await.expect("a file");
-        sender.copy_to(place, 1, false).await.expect("copied");
+        sender.resync(place, 1, false).await.expect("copied");
         holder.damage_transfers(damaged);
         let write = file.write(0, IoBuffer::copy_of(&[7; 64 << 10]), Durability::Durable);
         match timeout(env.clock(), env.clock().now() + Duration::from_secs(2), write).await {
             Ok((_, written)) => written.is_ok(),
-            Err(_) => !sender.is_lost(),
+            Err(_) => sender.state() != LinkState::Lost { was_in_sync: true },
         }
     });
     let digest = |node: &Node| node.disk().digest(&data(VPOOL)).expect("a file");

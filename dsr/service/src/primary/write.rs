@@ -1,19 +1,25 @@
-//! The way of one change through a sender: to the secondary, and to the media here.
+//! The way of one change through a sender: to the secondary, and to the local media.
+//!
+//! # Invariants
+//!
+//! * After the fence only `Close` enters. A change that has entered before may still write; `Mirror::end` waits for it.
+//! * A range changes here only when the secondary, or else the stored list of absences, knows it as dirty.
 
 use std::rc::Rc;
 
 use daos_xstream::{Bug, Change, Class, Doing, Durability, Env, MediaError, Payload, Spawn, both, join_all};
 
-use super::{at_rest, line::Part, sender::Inner, session::Session};
+use super::{fenced, sender::Inner, session::Session};
 use crate::{
-    records::absences::Absences,
+    records::{absences::Absences, part::Part},
+    resync::cursor::WriteGuard,
     wire::{Step, commit},
 };
 
 /// Steps, with their paths and bytes.
 type Steps = Vec<(String, Step, Option<Rc<Payload>>)>;
 
-/// Where the storages may differ until both have made a change. Names are always compared.
+/// Where the replicas may differ until both have made a change. Names are always compared.
 fn touched_by(path: &str, change: &Change) -> Vec<Part> {
     let part =
         |path: &str, offset: u64, length: u64| Part { path: path.to_owned(), bytes: offset..offset + length };
@@ -41,43 +47,22 @@ async fn send<E: Env>(session: &Session<E>, mut steps: Steps) -> Result<(), Medi
 }
 
 impl<E: Env> Inner<E> {
-    /// See [`Copier::carry_out`](daos_xstream::Copier::carry_out).
-    pub async fn carry_out(
+    /// See [`Copier::carry_out`](daos_xstream::Copier::carry_out). `own` makes the change on the local media.
+    pub async fn replicate(
         &self,
         path: &str,
         change: Change,
         own: Box<dyn FnOnce() -> Doing>,
     ) -> Result<(), MediaError> {
-        let (env, touched, is_close) = (
-            self.endpoint.env(),
-            Rc::<[Part]>::from(touched_by(path, &change)),
-            matches!(change, Change::Close),
+        let (env, touched) = (self.endpoint.env(), Rc::<[Part]>::from(touched_by(path, &change)));
+        let guard = self.admit(path, &change, &touched).await?;
+        debug_assert!(
+            !self.link.is_fenced() || matches!(change, Change::Close),
+            "a change enters after the fence"
         );
-        let lags = self.lag.borrow().is_some();
-        if lags && is_close {
-            // A pool that cannot be opened is closed, too.
-            self.until_told().await;
-        } else if lags {
-            Box::pin(self.level_before(path)).await?;
-        }
-        // A flush waits for nobody who copies: each file is flushed once it is copied.
-        let held: Rc<[Part]> = match change {
-            Change::Remove | Change::Rename { .. } => [Part::all(path)].into(),
-            _ => touched.clone(),
-        };
-        let passage = loop {
-            let passage = self.line.pass(held.clone()).await;
-            // It may have had to wait for that.
-            if self.rests.get() && !is_close {
-                return Err(at_rest());
-            }
-            let Some(absences) = self.unstored_absences(&touched) else { break passage };
-            drop(passage);
-            Box::pin(absences.store()).await?;
-        };
-        touched.iter().for_each(|part| self.doubts.borrow_mut().touch(part, passage.number));
-        self.pace.note_changes(touched.len());
-        let session = self.session.borrow().clone();
+        self.dirty.mark(&touched, guard.number);
+        self.resync.pace.note_changes(touched.len());
+        let session = self.link.session();
         let steps = session.as_ref().map(|session| self.steps(session, path, change)).unwrap_or_default();
         let Some(session) = session.filter(|_| !steps.is_empty()) else { return own().await };
         if env.planted(Bug::ForgottenCopy) {
@@ -90,16 +75,16 @@ impl<E: Env> Inner<E> {
             return result;
         }
         let announced: Vec<_> = steps.iter().flat_map(|(path, step, _)| step.announces(path)).collect();
-        let copied = send(&session, steps);
+        let sent = send(&session, steps);
         let result = if touched.iter().all(|part| session.has_noted(part)) || env.planted(Bug::ForgottenDoubt)
         {
             // The way there is the longer one.
-            let (copied, own) = both(copied, own()).await;
-            own.and(copied)
+            let (sent, own) = both(sent, own()).await;
+            own.and(sent)
         } else {
-            // The holder hears first where the storages may differ. If it is dropped instead, the list of absences does.
+            // The secondary hears first where the replicas may differ. If it is dropped instead, the list of absences does.
             Box::pin(async {
-                copied.await?;
+                sent.await?;
                 while let Some(absences) = self.unstored_absences(&touched) {
                     absences.store().await?;
                 }
@@ -108,34 +93,56 @@ impl<E: Env> Inner<E> {
             .await
         };
         match &result {
-            Ok(()) => announced.iter().for_each(|part| session.note(part, passage.number)),
-            Err(MediaError::Failed(_) | MediaError::Lost(_)) => self.has_failed.set(true),
-            Err(MediaError::Full(_)) => {
-                let mut refused = self.refused.borrow_mut();
-                for part in touched.iter() {
-                    // A stalled store repeats its writes. The first entry may have been taken back already.
-                    if !refused.iter().skip(1).any(|known| known == part) {
-                        refused.push_back(part.clone());
-                    }
-                }
-            }
-            Err(_) => {}
+            Ok(()) => announced.iter().for_each(|part| session.note(part, guard.number)),
+            Err(error) => self.dirty.note_error(&touched, error),
         }
         result
     }
 
+    /// Returns when a change may begin: its files are reconciled, its ranges are not locked, and the stored list of absences has them.
+    async fn admit(
+        &self,
+        path: &str,
+        change: &Change,
+        touched: &Rc<[Part]>,
+    ) -> Result<WriteGuard<'_>, MediaError> {
+        let is_close = matches!(change, Change::Close);
+        match self.link.reconciliation().is_some() {
+            // A pool that cannot be opened is closed, too.
+            true if is_close => self.until_told().await,
+            true => Box::pin(self.reconcile_before(path)).await?,
+            false => {}
+        }
+        // A flush waits for no lock: each file is flushed once it is copied.
+        let guarded: Rc<[Part]> = match change {
+            Change::Remove | Change::Rename { .. } => [Part::all(path)].into(),
+            _ => touched.clone(),
+        };
+        loop {
+            let guard = self.resync.cursor.enter(guarded.clone()).await;
+            // The fence may have come during any of these waits.
+            if self.link.is_fenced() && !is_close {
+                return Err(fenced());
+            }
+            let Some(absences) = self.unstored_absences(touched) else { return Ok(guard) };
+            drop(guard);
+            Box::pin(absences.store()).await?;
+        }
+    }
+
     /// Adds parts to the list of absences, and returns that if it has to be stored before they change.
     fn unstored_absences(&self, touched: &[Part]) -> Option<&Rc<Absences<E>>> {
-        self.absences
-            .get()
+        self.dirty
+            .absences()
             .filter(|absences| !touched.is_empty() && absences.note(touched, || self.found_mark()))
     }
 
-    /// What the holder gets of a change: nothing of files that the resync has not reached.
+    /// What the secondary gets of a change: nothing of files that the resync has not reached.
     fn steps(&self, session: &Session<E>, path: &str, change: Change) -> Steps {
         let (step, bytes) = match change {
             Change::Commit(commit) => {
-                let reached = || commit.files.iter().filter(|part| self.line.has_reached(&part.file));
+                let reached =
+                    || commit.files.iter().filter(|part| self.resync.cursor.has_reached(&part.file));
                 if session.is_current.get()
                     && reached().count() == commit.files.len()
                     && let Some((step, bytes)) = commit::as_one_step(&commit, self.endpoint.body_bytes_max())
@@ -151,7 +158,7 @@ impl<E: Env> Inner<E> {
             }
             // A folder has files that may be copied already.
             Change::Remove => (Step::Remove, None),
-            _ if !self.line.has_reached(path) => return Vec::new(),
+            _ if !self.resync.cursor.has_reached(path) => return Vec::new(),
             Change::Make { bytes } => (Step::Make { bytes }, None),
             Change::Write { offset, length, bytes, durability } => {
                 let durable = durability == Durability::Durable;
