@@ -41,8 +41,14 @@ impl Placer {
     }
 
     fn move_replica(&mut self, ordinal: usize, from: u32, to: u32) {
+        let shared = self.shared(ordinal, from, None);
         self.change(ordinal, Event::Retire(from));
         self.add(ordinal, to);
+        assert!(
+            self.staying(ordinal).count() == self.wanted(ordinal) && self.shared(ordinal, to, None) <= shared,
+            "a move from engine {from} to {to} makes a vpool less safe: {:?}",
+            self.row(ordinal)
+        );
     }
 
     /// A repair is stuck if only engines that have the vpool already have room. Another vpool then moves there from a full engine.

@@ -97,6 +97,11 @@ impl Placer {
         let (bytes, home, is_new) =
             (self.view.replica_bytes, self.view.homes[ordinal], self.row(ordinal).on(rank).is_none());
         let engine = self.view.engines.get_mut(&rank).expect("it was chosen from these");
+        let has_room = !is_new || engine.free_bytes.is_none_or(|free| free >= bytes);
+        assert!(
+            engine.life().is_some() && has_room,
+            "a replica goes to engine {rank}, which is away or full"
+        );
         engine.free_bytes = engine.free_bytes.map(|free| if is_new { free - bytes } else { free });
         let (targets, cores) = (engine.targets.max(1), &self.loads[&rank].cores);
         let count =

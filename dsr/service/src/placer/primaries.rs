@@ -5,7 +5,7 @@
 //! * A term is ended here only if its engine has no lease any more, or has started again.
 //! * A secondary in sync is dropped only for a primary that lives. If both have failed, either may return first and serve.
 
-use daos_dsm_service::table::{Event, Presence, Replica, State};
+use daos_dsm_service::table::{Event, Presence, Replica, Row, State};
 
 use super::round::{Placer, per_target};
 
@@ -58,6 +58,10 @@ impl Placer {
                 .count()
         });
         open.into_iter().for_each(|ordinal| self.appoint(ordinal));
+        debug_assert!(
+            self.view.rows.iter().filter_map(Row::primary).all(|primary| !self.has_ended(primary)),
+            "a term outlasts the incarnation of its engine"
+        );
     }
 
     fn drop_secondaries(&mut self, ordinal: usize) {

@@ -97,6 +97,9 @@ impl Placer {
                 Replica { state: State::Serving, .. } => self.change(ordinal, Event::Remove(all[1].engine)),
                 Replica { engine, .. } => self.change(ordinal, Event::Remove(engine)),
             }
+            let row = self.row(ordinal);
+            let complete = row.kept().filter(|replica| replica.state.is_complete()).count();
+            assert!(complete >= self.wanted(ordinal), "a removal leaves too few replicas in sync: {row:?}");
         }
     }
 

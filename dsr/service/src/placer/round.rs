@@ -177,6 +177,12 @@ impl Placer {
 
     /// Has the primary of a vpool close in order.
     pub fn hand_to(&mut self, ordinal: usize, heir: Option<u32>) {
+        let row = self.row(ordinal);
+        let is_in_sync = |engine| row.on(engine).is_some_and(|replica| replica.state == State::InSync);
+        assert!(
+            row.serving().is_some() && heir.is_none_or(is_in_sync),
+            "a hand-over to {heir:?} needs a primary that serves, and a successor in sync: {row:?}"
+        );
         self.count(ordinal, -1);
         self.heirs.extend(heir.map(|heir| (ordinal, heir)));
         self.view.hints[ordinal].is_closing = true;

@@ -15,50 +15,13 @@ pub fn apply(before: &Row, event: &Event) -> Option<Row> {
     let mut row = Row { revision: before.revision + 1, replicas: before.replicas.clone() };
     let (is_served, number) = (before.serving().is_some(), row.revision);
     match *event {
-        Event::Appoint { engine, life } => {
-            let primary = on(&mut row, engine).filter(|_| before.primary().is_none())?;
-            matches!(primary.state, State::Former | State::Damaged).then_some(())?;
-            *primary = Replica { state: State::Opening, number, life, ..*primary };
-            for other in row.replicas.iter_mut().filter(|other| other.state == State::Former) {
-                row.revision += 1;
-                other.number = row.revision;
-            }
-        }
-        Event::Opened { term, ref resumed } => {
-            before.primary().filter(|primary| (primary.state, primary.number) == (State::Opening, term))?;
-            for replica in &mut row.replicas {
-                (replica.state, replica.life) =
-                    match (replica.state, resumed.iter().find(|(engine, _)| *engine == replica.engine)) {
-                        (State::Opening, _) => (State::Serving, replica.life),
-                        (State::Former, Some((_, life))) => (State::InSync, *life),
-                        (State::Former, None) => (State::Behind, replica.life),
-                        (State::Damaged, _) => (State::Stale, replica.life),
-                        (state, _) => (state, replica.life),
-                    };
-            }
-        }
+        Event::Appoint { engine, life } => appoint(&mut row, engine, life)?,
+        Event::Opened { term, ref resumed } => begin_serving(&mut row, term, resumed)?,
         Event::Ended { term, is_damaged } => {
             before.primary().filter(|primary| primary.number == term)?;
             end_term(&mut row, is_damaged);
         }
-        Event::Add { engine, core } => {
-            is_served.then_some(())?;
-            match on(&mut row, engine) {
-                // It keeps its xstream, which alone knows that the removal is an old one.
-                Some(replica) if replica.state == State::Leaving => {
-                    (replica.state, replica.is_retiring) = (State::Empty, false)
-                }
-                Some(_) => return None,
-                None => row.replicas.push(Replica {
-                    engine,
-                    core,
-                    state: State::Empty,
-                    number,
-                    life: Uuid::nil(),
-                    is_retiring: false,
-                }),
-            }
-        }
+        Event::Add { engine, core } => add(&mut row, engine, core)?,
         Event::Sync { engine, life } => {
             let replica =
                 on(&mut row, engine).filter(|replica| is_served && replica.state.awaits_resync())?;
@@ -90,34 +53,8 @@ pub fn apply(before: &Row, event: &Event) -> Option<Row> {
                 numbered(&mut row, removal).filter(|replica| replica.state == State::Leaving)?.engine;
             row.replicas.retain(|replica| replica.engine != engine);
         }
-        Event::Choose(engine) => {
-            before.on(engine).filter(|_| before.primary().is_none())?;
-            for replica in &mut row.replicas {
-                if replica.engine == engine {
-                    replica.state = State::Former;
-                } else if replica.state.is_complete() {
-                    replica.state = State::Stale;
-                }
-            }
-        }
-        Event::GivenUp(engine) => {
-            if before.on(engine)?.state.is_primary() {
-                end_term(&mut row, false);
-            }
-            row.replicas.retain(|replica| replica.engine != engine);
-            if row.is_lost() {
-                // A stale replica is the last of the data.
-                for replica in row.replicas.iter_mut().filter(|replica| replica.state != State::Stale) {
-                    row.revision += 1;
-                    *replica = Replica {
-                        state: State::Leaving,
-                        number: row.revision,
-                        is_retiring: false,
-                        ..*replica
-                    };
-                }
-            }
-        }
+        Event::Choose(engine) => choose(&mut row, engine)?,
+        Event::GivenUp(engine) => give_up(&mut row, engine)?,
     }
     check(&row);
     assert!(
@@ -125,6 +62,84 @@ pub fn apply(before: &Row, event: &Event) -> Option<Row> {
         "{event:?} loses {before:?}"
     );
     Some(row)
+}
+
+/// Begins a term. Each other replica that was in sync gets a number for its session.
+fn appoint(row: &mut Row, engine: u32, life: Uuid) -> Option<()> {
+    let number = row.primary().is_none().then_some(row.revision)?;
+    let primary =
+        on(row, engine).filter(|replica| matches!(replica.state, State::Former | State::Damaged))?;
+    *primary = Replica { state: State::Opening, number, life, ..*primary };
+    for other in row.replicas.iter_mut().filter(|other| other.state == State::Former) {
+        row.revision += 1;
+        other.number = row.revision;
+    }
+    Some(())
+}
+
+/// The primary has opened its store. Only the secondaries that it has resumed stay in sync.
+fn begin_serving(row: &mut Row, term: u64, resumed: &[(u32, Uuid)]) -> Option<()> {
+    row.primary().filter(|primary| (primary.state, primary.number) == (State::Opening, term))?;
+    for replica in &mut row.replicas {
+        (replica.state, replica.life) =
+            match (replica.state, resumed.iter().find(|(engine, _)| *engine == replica.engine)) {
+                (State::Opening, _) => (State::Serving, replica.life),
+                (State::Former, Some((_, life))) => (State::InSync, *life),
+                (State::Former, None) => (State::Behind, replica.life),
+                (State::Damaged, _) => (State::Stale, replica.life),
+                (state, _) => (state, replica.life),
+            };
+    }
+    Some(())
+}
+
+fn add(row: &mut Row, engine: u32, core: u32) -> Option<()> {
+    let number = row.serving().map(|_| row.revision)?;
+    match on(row, engine) {
+        // It keeps its xstream, which alone knows that the removal is an old one.
+        Some(replica) if replica.state == State::Leaving => {
+            (replica.state, replica.is_retiring) = (State::Empty, false)
+        }
+        Some(_) => return None,
+        None => row.replicas.push(Replica {
+            engine,
+            core,
+            state: State::Empty,
+            number,
+            life: Uuid::nil(),
+            is_retiring: false,
+        }),
+    }
+    Some(())
+}
+
+/// The replica on this engine becomes the only complete one.
+fn choose(row: &mut Row, engine: u32) -> Option<()> {
+    row.on(engine).filter(|_| row.primary().is_none())?;
+    for replica in &mut row.replicas {
+        if replica.engine == engine {
+            replica.state = State::Former;
+        } else if replica.state.is_complete() {
+            replica.state = State::Stale;
+        }
+    }
+    Some(())
+}
+
+fn give_up(row: &mut Row, engine: u32) -> Option<()> {
+    if row.on(engine)?.state.is_primary() {
+        end_term(row, false);
+    }
+    row.replicas.retain(|replica| replica.engine != engine);
+    if row.is_lost() {
+        // A stale replica is the last of the data.
+        for replica in row.replicas.iter_mut().filter(|replica| replica.state != State::Stale) {
+            row.revision += 1;
+            *replica =
+                Replica { state: State::Leaving, number: row.revision, is_retiring: false, ..*replica };
+        }
+    }
+    Some(())
 }
 
 fn on(row: &mut Row, engine: u32) -> Option<&mut Replica> {

@@ -203,7 +203,8 @@ impl<E: Env> Absences<E> {
                 self.listener.get().inspect(|listener| listener(&error));
                 return Err(error);
             }
-            self.stored.set(version);
+            let before = self.stored.replace(version);
+            assert!(before < version, "version {version} of the list of absences is stored over {before}");
         }
         Ok(())
     }

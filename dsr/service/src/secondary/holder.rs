@@ -1,4 +1,9 @@
 //! The secondaries of vpools on one xstream.
+//!
+//! # Invariants
+//!
+//! * A replica has one session at most, and never returns to an earlier one.
+//! * No earlier session is left when a replica becomes the primary, or when its pool is closed.
 
 use std::{cell::RefCell, collections::BTreeMap, ops::RangeInclusive, rc::Rc};
 
@@ -97,6 +102,7 @@ impl<E: Env> Holder<E> {
         }
         self.0.terms.borrow_mut().insert(vpool, term);
         self.0.end_sessions(vpool..=vpool, term, true).await;
+        assert!(!self.0.has_session_before(vpool..=vpool, term), "a session of {vpool} outlasts its term");
         true
     }
 
@@ -143,7 +149,8 @@ impl<E: Env> Holder<E> {
         self.0.closed.borrow_mut().insert(pool, number);
         self.0.peeked.borrow_mut().retain(|vpool, _| vpool.pool != pool);
         self.0.terms.borrow_mut().retain(|vpool, term| vpool.pool != pool || *term > number);
-        self.0.end_sessions(all, number, false).await;
+        self.0.end_sessions(all.clone(), number, false).await;
+        assert!(!self.0.has_session_before(all, number), "a session outlasts the close of pool {pool}");
     }
 }
 
@@ -171,6 +178,10 @@ impl<E: Env> Inner<E> {
             }
             self.forget(&session);
         }
+    }
+
+    fn has_session_before(&self, vpools: RangeInclusive<VpoolName>, number: u64) -> bool {
+        self.sessions.borrow().range(vpools).any(|(_, session)| session.number < number)
     }
 
     fn forget(&self, session: &Rc<Session<E>>) {

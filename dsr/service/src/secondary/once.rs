@@ -41,7 +41,11 @@ impl Once {
         }
         self.known.borrow_mut().insert(number, None);
         let outcome = work().await;
-        self.known.borrow_mut().insert(number, Some(outcome.clone()));
+        let before = self.known.borrow_mut().insert(number, Some(outcome.clone()));
+        debug_assert!(
+            matches!(before, Some(None)),
+            "change {number} was forgotten or repeated while under way"
+        );
         self.ended.notify_all();
         outcome
     }

@@ -66,6 +66,8 @@ impl<E: Env> Session<E> {
     }
 
     async fn store(&self, kept: Doubts) -> Result<(), MediaError> {
+        // Otherwise fewer regions could reach the media after more.
+        assert_eq!(self.keeping.free(), 0, "dirty regions are stored without their lock");
         let unfinished = self.unfinished.borrow().clone();
         if let Some(stamp) = self.stamp(&kept) {
             stamp.write(self.env.media(), self.vpool).await?;

@@ -96,7 +96,8 @@ impl<E: Env> Replicas for Vpools<E> {
             }
             drives::check(vpools.endpoint.env(), vpool).await?;
             let mirror = Mirror::begin(&vpools, vpool, term, secondaries, listener).await?;
-            vpools.mirrors.borrow_mut().insert(vpool.folder(), mirror.clone());
+            let earlier = vpools.mirrors.borrow_mut().insert(vpool.folder(), mirror.clone());
+            assert!(earlier.is_none_or(|earlier| earlier.is_fenced()), "two terms write to vpool {vpool}");
             Ok(mirror as Rc<dyn service::Mirror>)
         })
     }
