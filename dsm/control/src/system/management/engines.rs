@@ -1,0 +1,81 @@
+//! Management procedures about engines, their drives and seats, and the properties and time of the system.
+
+use daos_dsm::rpc::{
+    clocks::SetTime,
+    contacts::SetReplicas,
+    management,
+    members::{MembersExclude, MembersRebuild, MembersReplace, MembersStop},
+    node::NodeCall,
+    properties::PropertiesRequest,
+};
+use daos_xstream::Env;
+
+use crate::{
+    pool_service::{Ask, answer},
+    refusal::Refusal,
+    system::System,
+};
+
+impl<E: Env> System<E> {
+    /// The reply, or `None` for a procedure of another group.
+    pub(super) async fn manage_engines(&self, ask: &Ask<E>) -> Result<Option<Vec<u8>>, Refusal> {
+        let reply = match ask.procedure {
+            management::MEMBERS_STOP => {
+                let request: MembersStop = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.maintenance.stop_engines(&request, ask.request()).await?)
+            }
+            management::MEMBERS_EXCLUDE => {
+                let request: MembersExclude = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.maintenance.exclude(&request, ask.request()).await?)
+            }
+            management::MEMBERS_REPLACE => {
+                let request: MembersReplace = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.maintenance.give_up(request.rank, ask.request()).await?)
+            }
+            management::MEMBERS_REMOVE => {
+                let request: MembersReplace = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.maintenance.remove(&request).await?)
+            }
+            management::MEMBERS_REBUILD => {
+                let request: MembersRebuild = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.maintenance.rebuild(&request.wish, ask.request()).await?)
+            }
+            management::NODE | management::RESHAPE => {
+                let NodeCall { identity, rank, request } = ask.body()?;
+                self.administrator(ask, identity)?;
+                answer(&self.node_request(rank, request).await?)
+            }
+            management::SET_REPLICAS => {
+                let request: SetReplicas = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.roster.set_replicas(request.ranks, ask.request())?)
+            }
+            management::SYSTEM_PROPERTIES => {
+                let request: PropertiesRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.roster.properties(request.change, ask.request())?)
+            }
+            management::ALL_PROPERTIES => {
+                let request: PropertiesRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&(
+                    self.roster.properties(request.change, ask.request())?,
+                    self.roster.timeout.seconds(),
+                    self.roster.resync_rate(),
+                ))
+            }
+            management::SET_TIME => {
+                let request: SetTime = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.clocks.set_time(request.wall_ms).await?)
+            }
+            _ => return Ok(None),
+        };
+        reply.map(Some)
+    }
+}

@@ -1,0 +1,67 @@
+//! Management requests: the check of the caller, and the group of procedures that answers.
+//!
+//! Each procedure checks its own caller. `testdata/management-callers.txt` says who may call which, and a test makes each call.
+
+mod engines;
+mod pools;
+mod reports;
+mod users;
+
+use daos_dsm::{access::Identity, rpc::control::PoolEntry};
+use daos_xstream::{Env, rpc::Status};
+
+use super::System;
+use crate::{
+    pool_service::{Ask, state::PoolState},
+    refusal::Refusal,
+};
+
+impl<E: Env> System<E> {
+    pub(super) async fn management(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
+        let answer = self.manage(ask).await?;
+        // An administrator may take away a disk because the copy is whole, or take a pool for destroyed.
+        self.service.leadership.leads_still().await?;
+        Ok(answer)
+    }
+
+    async fn manage(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
+        if let Some(reply) = self.manage_reports(ask).await? {
+            return Ok(reply);
+        }
+        if let Some(reply) = self.manage_pools(ask).await? {
+            return Ok(reply);
+        }
+        if let Some(reply) = self.manage_engines(ask).await? {
+            return Ok(reply);
+        }
+        self.manage_users(ask).await?.ok_or_else(|| Status::NO_SUCH_PROCEDURE.into())
+    }
+
+    /// The caller's identity. Refuses all but administrators.
+    fn administrator(&self, ask: &Ask<E>, stated: Identity) -> Result<Identity, Refusal> {
+        let identity = self.service.leadership.identity(&ask.responder, stated)?;
+        match &self.service.leadership.config.administrators {
+            Some(users) if !users.contains(&identity.uid) => {
+                let users: Vec<_> = users.iter().map(u32::to_string).collect();
+                let message = format!(
+                    "not permitted: user {} may not manage this engine; these user IDs may: {}",
+                    identity.uid,
+                    users.join(", ")
+                );
+                Err(Refusal::new(Status::NOT_PERMITTED, message))
+            }
+            _ => Ok(identity),
+        }
+    }
+}
+
+pub(super) fn entry<E: Env>(pool: &PoolState<E>) -> PoolEntry {
+    let tables = pool.tables.borrow();
+    PoolEntry {
+        uuid: pool.uuid,
+        label: tables.record.label.clone(),
+        bytes: tables.record.bytes,
+        targets: tables.map.targets().iter().filter(|target| target.id.level() == 0).count() as u32
+            / tables.redundancy.map_or(1, |table| table.vpools_per_target.into()),
+    }
+}
