@@ -11,7 +11,8 @@ use daos_xstream::{Class, Clock, CoreId, Env, Fabric, Media, Spawn, Time, submit
 use uuid::Uuid;
 
 use super::{
-    System, desk::Desk, founding, register::Register, roster::Member, several::JOIN_INTERVAL, tombstones,
+    System, desk::Desk, founding, membership::Member, pools::tombstones, register::Register,
+    several::JOIN_INTERVAL,
 };
 use crate::{
     pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState},

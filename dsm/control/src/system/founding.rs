@@ -8,7 +8,7 @@
 use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, rpc::Status};
 use uuid::Uuid;
 
-use super::{System, clocks::CLOCK_FILE, register};
+use super::{System, register, time::CLOCK_FILE};
 use crate::{rdb::group, refusal::Refusal};
 
 /// Lies with the pools, which may be on drives, and so stays when the engine's folder goes back.

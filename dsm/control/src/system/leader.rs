@@ -7,7 +7,10 @@ use daos_dsm_base::{leader::Leader, refusal::Refusal, replication::mirroring::Wo
 use daos_xstream::Env;
 use uuid::Uuid;
 
-use super::{ask_for_holders, ask_for_paused_pools, report_weaknesses};
+use super::{
+    membership::ask_for_paused_pools,
+    space::{ask_for_holders, report_weaknesses},
+};
 
 pub(super) struct LeaderOf<E>(pub E);
 

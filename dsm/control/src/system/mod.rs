@@ -5,6 +5,18 @@
 //! | who runs the services | the only engine | the one whose replica of the metadata leads |
 //! | metadata of a pool | in the pool's own vpool | in records that replicas agree on |
 //! | which pools there are | folders with a marker file | records, too |
+//!
+//! | Folder | Job |
+//! |---|---|
+//! | [`membership`] | which engines are in; their leases; what administrators want of them |
+//! | [`seats`] | which engines have a replica of the metadata |
+//! | [`time`] | epochs and the time of day |
+//! | [`space`] | what engines offer, and what pools and cells take |
+//! | [`replication`] | the replicas of vpools: failover, resync, moves |
+//! | [`pools`] | making, growing and destroying pools |
+//! | [`management`] | the procedures of administrators |
+//!
+//! Requests arrive at the [`desk`], and the [`register`] has the system's records. [`System::new`] shows which part uses which.
 
 use std::rc::Rc;
 
@@ -19,19 +31,13 @@ use daos_xstream::{
 };
 
 use self::{
-    accounts::Accounts,
-    cells::Cells,
-    clocks::Clocks,
     desk::Desk,
-    joining::Membership,
-    maintenance::Maintenance,
-    maps::Maps,
-    pools::Provisioner,
+    membership::{Keys, Maintenance, Member, Membership, Roster},
+    pools::{Maps, Orphans, Provisioner},
     register::Register,
-    roster::{Member, Roster},
-    table::Steering,
-    users::Keys,
-    weak_data::WeakData,
+    replication::Steering,
+    space::{Accounts, Cells, WeakData},
+    time::Clocks,
 };
 use crate::{
     audit::Audit,
@@ -40,65 +46,25 @@ use crate::{
     target::{Ask as AskServices, Host, HostSetup, StartHost},
 };
 
-mod accounts;
 mod alone;
-mod apart;
-mod caches;
-mod cells;
-mod clocks;
 mod desk;
-mod disks;
-mod engine_timeout;
-mod fault_domains;
-mod features;
 mod founding;
-mod joining;
-mod jump;
 mod leader;
-mod leaving;
-mod leftovers;
-mod maintenance;
 mod management;
-mod maps;
-mod members;
-mod metadata;
-mod nodes;
-mod notices;
-mod offers;
-mod orphans;
-mod pauses;
+mod membership;
 mod pools;
-mod properties;
 mod register;
-mod removal;
-mod reopening;
-mod resize;
-mod roster;
+mod replication;
 mod seats;
 mod several;
-mod shares;
-mod stopping;
-mod survey;
-mod table;
-mod time_keeping;
-mod tombstones;
-mod top;
-mod users;
-mod vpools;
-mod weak_data;
-mod wishes;
+mod space;
+mod time;
 
-pub use cells::{HASTY_VERDICT, ask_for_holders};
-pub use members::SystemUsage;
-pub use offers::LATE_OFFER;
-pub use pauses::ask_for_paused_pools;
-pub use removal::REUSED_RANK;
+pub use management::{FindingKind, Survey, SystemUsage};
+pub use membership::{EARLY_DRAIN, REUSED_RANK, STOP_GRACE, ask_for_paused_pools, stop_ordered};
+pub use replication::{BELIEVED_ROW, OVERWRITTEN_FORK};
 pub use seats::{enrol, find_system, take_over};
-pub use stopping::{STOP_GRACE, stop_ordered};
-pub use survey::{FindingKind, Survey};
-pub use table::{BELIEVED_ROW, OVERWRITTEN_FORK};
-pub use weak_data::report_weaknesses;
-pub use wishes::EARLY_DRAIN;
+pub use space::{HASTY_VERDICT, LATE_OFFER, ask_for_holders, report_weaknesses};
 
 /// Engines that are told something at a time, if that is not urgent.
 const ENGINES_AT_ONCE: usize = 64;
@@ -204,7 +170,7 @@ impl<E: Env> System<E> {
         let cells = Cells::new(&service, &register, &roster);
         let steering = Steering::new(&service, &register, &roster, &accounts, &cells);
         let provisioner = Provisioner {
-            orphans: orphans::Orphans::new(&service, &register, &roster),
+            orphans: Orphans::new(&service, &register, &roster),
             cleared: Default::default(),
             service: service.clone(),
             register: register.clone(),

@@ -3,7 +3,7 @@
 //! # Invariant
 //!
 //! * A pool is there from the moment when all of it is, until its destruction begins. Whatever else there is of a pool is removed.
-//! * A destroyed pool leaves a tombstone. Files of a pool without any record are [orphans](super::orphans), and stay.
+//! * A destroyed pool leaves a tombstone. Files of a pool without any record are [orphans](super::pools::Orphans), and stay.
 
 use std::{
     cell::RefCell,
@@ -19,7 +19,7 @@ use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, rpc::Status};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use super::roster::Wish;
+use super::membership::Wish;
 use crate::{
     pool_service::{FEATURE_LEVEL_KEY, ServiceConfig},
     rdb::{

@@ -47,11 +47,10 @@ use super::{
     System,
     alone::describe,
     desk::Desk,
-    features::MISFIT,
+    membership::{MISFIT, stopping},
     register::Register,
     seats::Keeper,
-    stopping,
-    time_keeping::{ROUND_TRIP_MAX, Reading, TimeKeeper},
+    time::{ROUND_TRIP_MAX, Reading, TimeKeeper},
 };
 use crate::{
     engines::Engines,

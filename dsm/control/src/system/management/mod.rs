@@ -1,11 +1,29 @@
 //! Management requests: the check of the caller, and the group of procedures that answers.
 //!
 //! Each procedure checks its own caller. `testdata/management-callers.txt` says who may call which, and a test makes each call.
+//!
+//! | Group | Hands its work to |
+//! |---|---|
+//! | `pools` | the provisioner, and `replication` for lost vpools |
+//! | `engines` | `membership`, `seats`, `space` and `time` |
+//! | `users` | the keys, and the pool service |
+//! | `reports` | the other files here, which read all parts |
+//!
+//! `survey` counts the same findings for metrics.
 
+mod caches;
 mod engines;
+mod fault_domains;
+mod members;
 mod pools;
 mod reports;
+mod survey;
+mod top;
 mod users;
+mod vpools;
+
+pub use members::SystemUsage;
+pub use survey::{FindingKind, Survey};
 
 use daos_dsm::{access::Identity, rpc::control::PoolEntry};
 use daos_xstream::{Env, rpc::Status};

@@ -14,7 +14,7 @@ use daos_dsm::rpc::{
 use daos_vos::MediaKind;
 use daos_xstream::{Class, Clock, Either, Env, Fabric, Spawn, race, rpc::Endpoint, sync::Notify};
 
-use super::{SEATED, entering::carrier};
+use super::{SEATED, entering::carrier, metadata};
 use crate::{
     engines::over_network,
     pool_service::{ServiceConfig, SystemConfig},
@@ -22,7 +22,6 @@ use crate::{
     refusal::Refusal,
     system::{
         desk::Desk,
-        metadata,
         several::{Links, RETRY_INTERVAL},
     },
     target::Host,

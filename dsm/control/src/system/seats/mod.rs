@@ -2,6 +2,11 @@
 //!
 //! A system has no such record before its first `dmg system set-replicas`. Until then the founders have the seats, by their ranks.
 //!
+//! | Runs on | Files |
+//! |---|---|
+//! | the leader, with the roster | this one has the record; `requests` change it; `moving` carries out the pure `plan` |
+//! | each engine | `entering` finds the system; the `keeper` runs the engine's replica; `metadata` reports on it |
+//!
 //! # Invariants
 //!
 //! * Each wanted engine has a seat, and so has the leading replica.
@@ -9,9 +14,13 @@
 
 mod entering;
 mod keeper;
+mod metadata;
 mod moving;
 mod plan;
 mod requests;
+
+pub use entering::{enrol, find_system, take_over};
+pub use keeper::Keeper;
 
 use std::{
     cell::{Cell, RefCell},
@@ -27,7 +36,7 @@ use daos_xstream::{Clock, Env, Fabric, Time, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::roster::Roster;
+use super::membership::Roster;
 use crate::{
     engines::over_network,
     pool_service::SystemConfig,
@@ -38,9 +47,6 @@ use crate::{
     },
     refusal::Refusal,
 };
-
-pub use entering::{enrol, find_system, take_over};
-pub(super) use keeper::Keeper;
 
 const KEY: &[u8] = b"seats";
 /// Refuses a founder's request for a number in a system that has seats.

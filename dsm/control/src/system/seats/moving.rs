@@ -6,14 +6,14 @@ use daos_dsm::rpc::{contacts::Contact, notices::Finding};
 use daos_xstream::{Class, Clock, Env, Spawn, race};
 
 use super::{
-    Record, Roster,
+    Record,
     plan::{self, Role, Step, View},
 };
 use crate::{
     engines::over_network,
     rdb::group::{MemberChange, Session, canaries::EARLY_RETIREMENT},
     refusal::Refusal,
-    system::{roster::Member, stopping::listed},
+    system::membership::{Member, Roster, listed},
 };
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);

@@ -9,14 +9,14 @@ use daos_dsm::rpc::{
 use daos_xstream::{Address, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{Roster, SEATED, plan::Step};
+use super::{SEATED, plan::Step};
 use crate::{
     rdb::group::{
         canaries::REUSED_NUMBER,
         numbers::{self, PLACES},
     },
     refusal::Refusal,
-    system::stopping::listed,
+    system::membership::{Roster, listed},
 };
 
 /// In this time every running engine renews its lease, and stores the contacts of which it hears then.

@@ -1,0 +1,36 @@
+//! Which engines belong to the system, which of them are in, and what administrators want of them.
+//!
+//! | Part | Job | Uses |
+//! |---|---|---|
+//! | [`Roster`] | the engines that run, their incarnations and their desired state | |
+//! | [`Keys`] | the keys of users; engines hear of revocations with their leases | the roster |
+//! | [`Membership`] | takes engines in, renews their leases, and goes on without silent ones | both, `replication`, the maps of `pools` |
+//! | [`Maintenance`] | stops, drains, excludes, replaces and removes engines | the roster, `replication`, `space`, the maps of `pools` |
+
+mod apart;
+mod disks;
+mod engine_timeout;
+mod features;
+mod joining;
+mod keys;
+mod leaving;
+mod maintenance;
+mod nodes;
+mod notices;
+mod pauses;
+mod properties;
+mod removal;
+mod roster;
+pub mod stopping;
+mod wishes;
+
+pub use engine_timeout::SECONDS_MAX;
+pub use features::MISFIT;
+pub use joining::Membership;
+pub use keys::Keys;
+pub use maintenance::Maintenance;
+pub use pauses::ask_for_paused_pools;
+pub use removal::REUSED_RANK;
+pub use roster::{Member, Roster, Wish, ranks};
+pub use stopping::{STOP_GRACE, listed, stop_ordered};
+pub use wishes::EARLY_DRAIN;

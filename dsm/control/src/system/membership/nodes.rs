@@ -1,0 +1,60 @@
+//! The leader passes an administrator's requests about hardware on to the engine that has it.
+
+use daos_dsm::{
+    pool_map::TargetId,
+    rpc::{
+        node::{NodeReply, NodeRequest},
+        target::{Answer, Order},
+    },
+};
+use daos_xstream::{Address, Env, rpc::Status};
+
+use super::roster::Roster;
+use crate::{engines::over_network, refusal::Refusal};
+
+impl<E: Env> Roster<E> {
+    /// The reply of the engine of this rank.
+    pub async fn ask_node(&self, rank: u32, request: NodeRequest) -> Result<NodeReply, Refusal> {
+        self.check_joined(rank)?;
+        let peer = match request {
+            NodeRequest::TestLink { to } => self.link_end(rank, to)?,
+            _ => None,
+        };
+        let first = self.service.reach.to(vec![TargetId { rank, index: 0 }]);
+        match first.ask(Order::Node { request, peer }).await.map(|mut answers| answers.pop()) {
+            Ok(Some(Answer::Node(reply))) => Ok(reply),
+            Ok(_) => Err(Refusal::new(Status::INTERNAL, format!("engine {rank} has answered another order"))),
+            // The engine could not decode the order, and has done nothing.
+            Err(refusal) if refusal.status == Status::INVALID && self.may_not_know(rank, request) => {
+                let text = format!("engine {rank} is too old to answer about its hardware; upgrade it");
+                Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text))
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// Whether an engine may be too old to decode a request. Those of release 0.2.0 know these three.
+    fn may_not_know(&self, rank: u32, request: NodeRequest) -> bool {
+        use NodeRequest::{AddDrives, Drives, TestLink};
+        !matches!(request, Drives { .. } | AddDrives { .. } | TestLink { .. })
+            && self.engines.borrow().get(&rank).is_some_and(|member| member.join.feature_level < 2)
+    }
+
+    /// The address that engine `from` calls to test its link to engine `to`.
+    fn link_end(&self, from: u32, to: u32) -> Result<Option<Address>, Refusal> {
+        self.check_joined(to)?;
+        let engines = self.engines.borrow();
+        // The first xstream does not call itself.
+        let target = engines.get(&to).and_then(|member| member.join.targets.get(usize::from(from == to)));
+        Ok(target.and_then(|addresses| over_network(addresses).into_iter().next()))
+    }
+
+    fn check_joined(&self, rank: u32) -> Result<(), Refusal> {
+        let status = match self.engines.borrow().get(&rank) {
+            Some(member) if member.is_in => return Ok(()),
+            None if self.service.reach.is_settled() => Status::NOT_FOUND,
+            _ => Status::TRY_AGAIN,
+        };
+        Err(Refusal::new(status, format!("engine {rank} has not joined the system; see dmg system query")))
+    }
+}

@@ -1,0 +1,181 @@
+//! Keeps the [floors](crate::floor) of all vpools up to date, also in pools without a table. No write waits for that.
+
+use std::{rc::Rc, time::Duration};
+
+use daos_dsm::{
+    pool_map::TargetId,
+    rpc::{
+        hosting::HostOrder,
+        marks::Mark,
+        target::{Answer, Order},
+    },
+};
+use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
+
+use super::{Steering, inspection::BELIEVED_ROW};
+use crate::{
+    floor::Floor,
+    pool_service::{Host, Route, Targets, command::Command, state::PoolState},
+    refusal::Refusal,
+    system::ENGINES_AT_ONCE,
+};
+
+/// The rest between two rounds over all vpools, and that for each vpool within a round.
+const ROUND_REST: Duration = Duration::from_secs(5);
+const VPOOL_REST: Duration = Duration::from_millis(5);
+/// A vpool that takes longer is asked in the next round.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+impl<E: Env> Steering<E> {
+    /// A lone engine keeps none: its metadata goes back with its vpools.
+    pub fn keeps_floors(&self) -> bool {
+        if !self.has_floors.get() && self.service.leadership.session.is_some() {
+            self.has_floors.set(self.service.leadership.has_feature_level(2).unwrap_or(false));
+        }
+        self.has_floors.get() && !self.service.env.has_defect(BELIEVED_ROW)
+    }
+
+    /// Gives an order to a primary. Returns its mark after that, too.
+    pub(super) async fn ask_marked(
+        &self,
+        host: Host,
+        order: HostOrder,
+    ) -> Result<(Answer, Option<Mark>), Refusal> {
+        let order = match (order, self.keeps_floors()) {
+            (HostOrder::WithPolicy(order, policy), true) => {
+                HostOrder::WithPolicy(Box::new(HostOrder::Marked(order)), policy)
+            }
+            (HostOrder::WithPolicy(order, _), false) => *order,
+            (order, true) => HostOrder::Marked(Box::new(order)),
+            (order, false) => order,
+        };
+        Ok(match self.service.reach.ask_host(host, order).await? {
+            Answer::Marked(answer, mark) => (*answer, Some(mark)),
+            answer => (answer, None),
+        })
+    }
+
+    /// Raises floors to the marks of primaries that the table still has as serving. The session settles it.
+    pub(super) fn raise_floors(
+        &self,
+        pool: &PoolState<E>,
+        marks: &[(u32, Option<Mark>)],
+        is_final: bool,
+    ) -> Result<(), Refusal> {
+        let raised = |(ordinal, mark): &(u32, Option<Mark>)| {
+            let term = match pool.tables.borrow().rows.get(*ordinal as usize) {
+                Some(row) => row.serving()?.number,
+                None => 0,
+            };
+            let mut floor = pool.floor(*ordinal);
+            floor.raise(mark.filter(|mark| mark.term == term)?, is_final);
+            (floor != pool.floor(*ordinal)).then_some((*ordinal, floor))
+        };
+        self.store_floors(pool, marks.iter().filter_map(raised).collect())
+    }
+
+    /// Stores what these secondaries had: until the primary heard of their drop, its writes waited for them.
+    pub(super) fn note_drops(
+        &self,
+        pool: &PoolState<E>,
+        ordinal: u32,
+        engines: &[u32],
+        mark: Option<Mark>,
+    ) -> Result<(), Refusal> {
+        let Some(mark) = mark else { return Ok(()) };
+        let mut floor = pool.floor(ordinal);
+        engines.iter().for_each(|engine| floor.note_drop(*engine, mark));
+        self.store_floors(pool, Vec::from_iter((floor != pool.floor(ordinal)).then_some((ordinal, floor))))
+    }
+
+    pub(super) fn store_floors(&self, pool: &PoolState<E>, floors: Vec<(u32, Floor)>) -> Result<(), Refusal> {
+        // A new pool may have the UUID of one that was destroyed meanwhile.
+        let exists =
+            self.service.pools.served().get(&pool.uuid).is_some_and(|known| std::ptr::eq(&**known, pool));
+        if exists && !floors.is_empty() {
+            pool.apply(
+                &Command::Rows { rows: Vec::new(), floors, map: None },
+                &self.service.leadership.config.limits,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Asks all vpools for their marks, round after round.
+    pub async fn keep_floors(&self) {
+        let clock = self.service.env.clock();
+        loop {
+            clock.sleep_until(clock.now() + ROUND_REST).await;
+            for pool in self.pools_with_floors() {
+                for some in pool.targets().ids.chunks(ENGINES_AT_ONCE) {
+                    self.ask_for_floors(&pool, some).await;
+                    clock.sleep_until(clock.now() + VPOOL_REST * some.len() as u32).await;
+                }
+            }
+        }
+    }
+
+    /// The same once, for an engine that stops. Its vpools with a table give their marks when they close.
+    pub(super) async fn note_last_floors(&self, rank: u32) {
+        for pool in self.pools_with_floors().iter().filter(|pool| !pool.has_table()) {
+            let own: Vec<TargetId> = pool.targets().ids.into_iter().filter(|id| id.rank == rank).collect();
+            self.ask_for_floors(pool, &own).await;
+        }
+    }
+
+    pub(super) fn pools_with_floors(&self) -> Vec<Rc<PoolState<E>>> {
+        self.service.pools.served().values().filter(|_| self.keeps_floors()).cloned().collect()
+    }
+
+    async fn ask_for_floors(&self, pool: &PoolState<E>, ids: &[TargetId]) {
+        let clock = self.service.env.clock();
+        let ask = async |id: &TargetId| {
+            let ordinal = pool.tables.borrow().map.ordinal(*id)?;
+            let there = match pool.routes.of(*id) {
+                Route::Served(host) => self.service.reach.at(host, *id),
+                _ if pool.has_table() || self.roster.life_of(id.rank).is_none() => return None,
+                _ => self.service.reach.to(vec![*id]),
+            };
+            match timeout(clock, clock.now() + ANSWER_MAX, there.ask(Order::Mark { pool: pool.uuid }))
+                .await
+                .ok()?
+                .ok()?
+                .pop()?
+            {
+                Answer::Marked(_, mark) => Some((ordinal, Some(mark))),
+                _ => None,
+            }
+        };
+        let marks: Vec<_> = join_all(ids.iter().map(ask)).await.into_iter().flatten().collect();
+        if let Err(refusal) = self.raise_floors(pool, &marks, false) {
+            tracing::debug!(pool = %pool.uuid, error = refusal.message, "floors stay as they are until the next round");
+        }
+    }
+
+    /// Keeps an engine out whose share of a pool without a table has gone back. To be called before it opens that.
+    pub async fn check_share(
+        &self,
+        pool: &Rc<PoolState<E>>,
+        rank: u32,
+        there: &Targets<E>,
+    ) -> Result<(), Refusal> {
+        if !self.keeps_floors() || pool.tables.borrow().floors.is_empty() {
+            return Ok(());
+        }
+        let answers = there.ask(Order::Mark { pool: pool.uuid }).await?;
+        let if_behind = |(id, answer): (&TargetId, Answer)| {
+            let ordinal = pool.tables.borrow().map.ordinal(*id)?;
+            matches!(answer, Answer::Marked(_, mark) if pool.floor(ordinal).is_above(mark)).then_some(ordinal)
+        };
+        let behind: Vec<u32> = there.ids.iter().zip(answers).filter_map(if_behind).collect();
+        if behind.is_empty() {
+            self.shares_behind.borrow_mut().remove(&(pool.uuid, rank));
+            return Ok(());
+        }
+        let text = super::losses::went_back_text(&pool.name(), behind.len(), &[rank].into(), &[].into());
+        if self.shares_behind.borrow_mut().insert((pool.uuid, rank), behind).is_none() {
+            self.report_going_back(pool, rank);
+        }
+        Err(Refusal::new(Status::NOT_PERMITTED, text))
+    }
+}

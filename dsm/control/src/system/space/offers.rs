@@ -1,0 +1,139 @@
+//! The space that an engine offers to pools follows its drives, which grow and leave while it serves.
+//!
+//! # Invariants
+//!
+//! * An offer falls before a drive begins to leave, and only if the engine's pools fit. So nobody is promised the room meanwhile.
+//! * A report of another offer may be late. It only has the leader ask, and one question or change is under way for an engine.
+
+use std::rc::Rc;
+
+use daos_dsm::rpc::{
+    engine::Join,
+    node::{NodeReply, NodeRequest, Reshape},
+};
+use daos_types::show_size;
+use daos_xstream::{Class, Defect, Env, Spawn, race, rpc::Status};
+use uuid::Uuid;
+
+use crate::{
+    refusal::Refusal,
+    system::{System, membership::Roster},
+};
+
+/// Canary: a late report of an engine raises the offer that was lowered.
+pub const LATE_OFFER: Defect = Defect::Named("late-offer");
+
+/// The right to change the offer of one incarnation of an engine.
+struct OfferChange<E: Env> {
+    roster: Rc<Roster<E>>,
+    rank: u32,
+    life: Option<Uuid>,
+}
+
+impl<E: Env> OfferChange<E> {
+    fn begin(roster: &Rc<Roster<E>>, rank: u32) -> Result<Self, Refusal> {
+        match roster.changing_offers.borrow_mut().insert(rank) {
+            true => Ok(Self { roster: roster.clone(), rank, life: roster.life_of(rank) }),
+            false => {
+                Err(Refusal::new(Status::TRY_AGAIN, format!("the drives of engine {rank} are being changed")))
+            }
+        }
+    }
+
+    async fn ask(&self, request: NodeRequest) -> Result<u64, Refusal> {
+        match self.roster.ask_node(self.rank, request).await? {
+            NodeReply::Offer(bytes @ 1..) => Ok(bytes),
+            _ => Err(Refusal::new(Status::INTERNAL, format!("engine {} has named no offer", self.rank))),
+        }
+    }
+
+    fn set(&self, bytes: u64) -> Result<(), Refusal> {
+        let mut engines = self.roster.engines.borrow_mut();
+        let member =
+            engines.get_mut(&self.rank).filter(|member| member.is_in && Some(member.join.life) == self.life);
+        let member = member
+            .ok_or_else(|| Refusal::new(Status::TRY_AGAIN, "the engine has stopped, or started again"))?;
+        self.roster.register.note_offer(self.rank, bytes).map(|()| member.join.bytes = bytes)
+    }
+
+    /// Takes what the engine offers now. If that fails, its next report has it asked again.
+    async fn refresh(self) {
+        let _ = self.ask(NodeRequest::Offer).await.and_then(|bytes| self.set(bytes));
+    }
+}
+
+impl<E: Env> Drop for OfferChange<E> {
+    fn drop(&mut self) {
+        self.roster.changing_offers.borrow_mut().remove(&self.rank);
+    }
+}
+
+impl<E: Env> Roster<E> {
+    /// Whether the offer of an engine can fall within one incarnation.
+    pub fn may_offer_less(&self, join: &Join) -> Result<bool, Refusal> {
+        Ok(join.drive_faults.is_some()
+            && self.service.leadership.has_feature_level(2)?
+            && !self.service.env.has_defect(LATE_OFFER))
+    }
+
+    /// How an administrator gives one engine, or any, more space.
+    pub fn how_to_enlarge(&self, rank: Option<u32>) -> &'static str {
+        let engines = self.engines.borrow();
+        let meant = || engines.values().filter(|member| rank.is_none_or(|rank| rank == member.join.rank));
+        match [true, false]
+            .map(|has_drives| meant().any(|member| member.join.drive_faults.is_some() == has_drives))
+        {
+            [true, false] => "use dmg storage add for a new drive or dmg storage grow for an enlarged one",
+            [false, true] => "raise bdev_size (--size of a development engine)",
+            _ => "use dmg storage add or grow (without drives, raise bdev_size)",
+        }
+    }
+
+    pub fn refresh_offer_soon(self: &Rc<Self>, rank: u32) {
+        let roster = self.clone();
+        self.service.env.scheduler().spawn(Class::Service, "ask for an offer", async move {
+            if let Ok(change) = OfferChange::begin(&roster, rank) {
+                let _ = race(roster.service.leadership.over(), change.refresh()).await;
+            }
+        });
+    }
+}
+
+impl<E: Env> System<E> {
+    /// Passes an administrator's request on to an engine, and has the accounts follow.
+    pub async fn node_request(&self, rank: u32, request: NodeRequest) -> Result<NodeReply, Refusal> {
+        let NodeRequest::Reshape(reshape @ (Reshape::Grow(_) | Reshape::Remove(_) | Reshape::Keep(_))) =
+            request
+        else {
+            return self.roster.ask_node(rank, request).await;
+        };
+        if !self.service.leadership.has_feature_level(2)? {
+            let text = "drives grow and leave from feature level 2 on; upgrade all engines first";
+            return Err(Refusal::new(Status::INVALID, text));
+        }
+        // The level is agreed on before an engine stores what an older release cannot read.
+        self.service.leadership.leads_still().await?;
+        let change = OfferChange::begin(&self.roster, rank)?;
+        if let Reshape::Remove(drive) = reshape {
+            let bytes = change.ask(NodeRequest::Reshape(Reshape::CheckRemoval(drive))).await?;
+            self.check_pools_fit(rank, bytes)?;
+            change.set(bytes)?;
+        }
+        let reply = self.roster.ask_node(rank, request).await?;
+        change.refresh().await;
+        Ok(reply)
+    }
+
+    fn check_pools_fit(&self, rank: u32, bytes: u64) -> Result<(), Refusal> {
+        let taken = self.accounts.bytes_taken().get(&rank).copied().unwrap_or_default();
+        if bytes >= taken.min(self.accounts.bytes_offered(rank)?) {
+            return Ok(());
+        }
+        let text = format!(
+            "pools have {} of engine {rank}, and its other drives offer {}; add a drive first with dmg storage add, or destroy a pool",
+            show_size(taken),
+            show_size(bytes)
+        );
+        Err(Refusal::new(Status::NO_SPACE, text))
+    }
+}
