@@ -77,7 +77,7 @@ impl<E: Env> System<E> {
         let env = &self.service.env;
         loop {
             env.clock().sleep_until(env.clock().now() + JOIN_INTERVAL).await;
-            if !self.roster.changing_offers.borrow().is_empty() {
+            if self.offers.is_changing() {
                 continue;
             }
             for member in self.roster.engines.borrow_mut().values_mut() {

@@ -32,11 +32,12 @@ use daos_xstream::{
 
 use self::{
     desk::Desk,
-    membership::{Keys, Maintenance, Member, Membership, Roster},
+    membership::{Keys, Maintenance, Member, Membership, Nodes, Properties, Roster},
     pools::{Maps, Orphans, Provisioner},
     register::Register,
     replication::Steering,
-    space::{Accounts, Cells, WeakData},
+    seats::Seats,
+    space::{Accounts, Cells, Offers, WeakData},
     time::Clocks,
 };
 use crate::{
@@ -74,10 +75,14 @@ struct System<E: Env> {
     service: Rc<PoolService<E>>,
     register: Rc<Register<E>>,
     roster: Rc<Roster<E>>,
+    properties: Rc<Properties<E>>,
+    nodes: Rc<Nodes<E>>,
+    seats: Rc<Seats<E>>,
     clocks: Clocks<E>,
     keys: Rc<Keys<E>>,
     maps: Rc<Maps<E>>,
     accounts: Rc<Accounts<E>>,
+    offers: Rc<Offers<E>>,
     cells: Rc<Cells<E>>,
     weak_data: WeakData<E>,
     steering: Rc<Steering<E>>,
@@ -164,40 +169,50 @@ impl<E: Env> System<E> {
     fn new(service: Rc<PoolService<E>>, register: Register<E>) -> Rc<Self> {
         let register = Rc::new(register);
         let roster = Roster::new(&service, &register);
+        let properties = Properties::new(&service, &register, &roster);
+        let nodes = Nodes::new(&service, &roster);
+        let seats = Seats::new(&service, &register, &roster);
         let keys = Keys::new(&service, &register, &roster);
         let maps = Maps::new(&service, &roster);
         let accounts = Accounts::new(&service, &register, &roster);
-        let cells = Cells::new(&service, &register, &roster);
-        let steering = Steering::new(&service, &register, &roster, &accounts, &cells);
+        let offers = Offers::new(&service, &register, &roster, &nodes, &accounts);
+        let cells = Cells::new(&service, &register, &roster, &properties);
+        let steering = Steering::new(&service, &register, &roster, &properties, &nodes, &accounts, &cells);
         let provisioner = Provisioner {
             orphans: Orphans::new(&service, &register, &roster),
             cleared: Default::default(),
             service: service.clone(),
             register: register.clone(),
             roster: roster.clone(),
+            seats: seats.clone(),
             maps: maps.clone(),
             accounts: accounts.clone(),
             steering: steering.clone(),
         };
-        let membership = Membership::new(&service, &register, &roster, &keys, &maps, &steering);
+        let membership = Membership::new(&roster, &seats, &offers, &keys, &maps, &steering);
         let maintenance = Maintenance {
             service: service.clone(),
             register: register.clone(),
             roster: roster.clone(),
+            seats: seats.clone(),
             maps: maps.clone(),
             accounts: accounts.clone(),
             cells: cells.clone(),
             steering: steering.clone(),
         };
         Rc::new(Self {
-            clocks: Clocks::new(&service, &roster),
+            clocks: Clocks::new(&service, &roster, &seats),
             weak_data: WeakData::new(&service, &roster),
             service,
             register,
             roster,
+            properties,
+            nodes,
+            seats,
             keys,
             maps,
             accounts,
+            offers,
             cells,
             steering,
             provisioner,
@@ -243,7 +258,7 @@ impl<E: Env> System<E> {
     /// Answers what the targets of a lone engine ask, too.
     async fn advise(&self, rank: u32, question: Question) -> Result<Advice, Refusal> {
         let Question::Notice { kind, text } = question else { return self.service.advise(question).await };
-        self.roster.notify(rank, &kind, &text);
+        self.roster.chronicle.notify(rank, &kind, &text);
         self.service.leadership.leads_still().await.map(|()| Advice::Granted)
     }
 

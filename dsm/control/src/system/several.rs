@@ -194,7 +194,7 @@ impl<E: Env> Links<E> {
                     desk.set(Some(system.clone()));
                     system.work_in_background();
                     system.steering.steer_soon();
-                    system.roster.keep_seats();
+                    system.seats.keep_seats();
                     let watching = system.clone();
                     self.env.scheduler().spawn(Class::Service, "watch engines", async move {
                         let _ = race(watching.service.leadership.over(), watching.membership.watch_engines())
@@ -432,9 +432,9 @@ impl<E: Env> System<E> {
         let register = Register::Records(session.clone(), RefCell::default());
         let system =
             Self::new(PoolService::new(env, config.clone(), reach.clone(), Some(session.clone())), register);
-        system.roster.begin_features()?;
-        system.roster.load_seats().await?;
-        system.roster.load_chronicle()?;
+        system.roster.features.begin()?;
+        system.seats.load_seats().await?;
+        system.roster.load()?;
         system.keys.load_revocations()?;
         reach.engine_count.set(system.register.engines()?.len());
         system.clocks.begin(system.time_of_the_last_leader(engines, session).await?, Epoch::ZERO).await?;
@@ -604,13 +604,13 @@ impl<E: Env> Links<E> {
                 leader()?.membership.engine_left(rank, life);
                 Ok(bytes(()))
             }
-            procedure::ENROL => Ok(bytes(leader()?.roster.enrol((decode(body)?, Vec::new())).await?)),
-            procedure::ENROL_AT => Ok(bytes(leader()?.roster.enrol(decode(body)?).await?)),
-            procedure::SEAT => Ok(bytes(leader()?.roster.answer_seat(decode(body)?).await?)),
+            procedure::ENROL => Ok(bytes(leader()?.seats.enrol((decode(body)?, Vec::new())).await?)),
+            procedure::ENROL_AT => Ok(bytes(leader()?.seats.enrol(decode(body)?).await?)),
+            procedure::SEAT => Ok(bytes(leader()?.seats.answer_seat(decode(body)?).await?)),
             procedure::WEAKNESSES => leader()?.weak_data.note(decode(body)?).map(bytes),
             procedure::PAUSED_POOLS => leader()?.roster.paused_pools().map(bytes),
             procedure::HOLDERS => Ok(bytes(leader()?.cells.cell_holders(&decode(body)?).await?)),
-            procedure::SUCCEED => Ok(bytes(leader()?.roster.succeed(&decode(body)?).await?)),
+            procedure::SUCCEED => Ok(bytes(leader()?.seats.succeed(&decode(body)?).await?)),
             procedure::TIME => {
                 let epoch_us = Host::of(&self.env).await.time_us();
                 Ok(bytes(TimeTold { rank: self.rank, epoch_us }))

@@ -48,25 +48,25 @@ impl<E: Env> System<E> {
             management::NODE | management::RESHAPE => {
                 let NodeCall { identity, rank, request } = ask.body()?;
                 self.administrator(ask, identity)?;
-                answer(&self.node_request(rank, request).await?)
+                answer(&self.offers.node_request(rank, request).await?)
             }
             management::SET_REPLICAS => {
                 let request: SetReplicas = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.roster.set_replicas(request.ranks, ask.request())?)
+                answer(&self.seats.set_replicas(request.ranks, ask.request())?)
             }
             management::SYSTEM_PROPERTIES => {
                 let request: PropertiesRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.roster.properties(request.change, ask.request())?)
+                answer(&self.properties.update(request.change, ask.request())?)
             }
             management::ALL_PROPERTIES => {
                 let request: PropertiesRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;
                 answer(&(
-                    self.roster.properties(request.change, ask.request())?,
+                    self.properties.update(request.change, ask.request())?,
                     self.roster.timeout.seconds(),
-                    self.roster.resync_rate(),
+                    self.properties.resync_rate(),
                 ))
             }
             management::SET_TIME => {

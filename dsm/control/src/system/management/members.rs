@@ -50,14 +50,14 @@ impl crate::pool_service::MirrorLag {
 
 impl<E: Env> System<E> {
     fn usage(&self) -> SystemUsage {
-        let (chronicle, cells) = (self.roster.chronicle.borrow(), self.cells.cell_states());
+        let (gone, cells) = (self.roster.gone.borrow(), self.cells.cell_states());
         SystemUsage {
             leads: true,
             term: self.service.leadership.session.as_ref().map_or(0, Session::term),
             joined: self.roster.engines.borrow().values().filter(|member| member.is_in).count() as u64,
-            missing: chronicle.gone.keys().filter(|rank| !self.maintenance.is_retired(**rank)).count() as u64,
+            missing: gone.keys().filter(|rank| !self.maintenance.is_retired(**rank)).count() as u64,
             excluded: self.service.reach.excluded.borrow().len() as u64,
-            events: chronicle.next_number() - 1,
+            events: self.roster.chronicle.next_number() - 1,
             cells: CellState::of_all(
                 self.roster.engines.borrow().keys().map(|rank| cells.get(rank).copied()),
             ),
@@ -69,7 +69,7 @@ impl<E: Env> System<E> {
         let (members, more) = page(self.member_entries(request.after)?, bytes_max);
         Ok(Members {
             leader: self.service.leadership.config.rank,
-            replicas: self.roster.replica_count().max(1),
+            replicas: self.seats.replica_count().max(1),
             members,
             more,
         })
@@ -81,16 +81,16 @@ impl<E: Env> System<E> {
         after: Option<u32>,
     ) -> Result<impl Iterator<Item = MemberEntry>, Refusal> {
         self.cells.list_cell_holders()?;
-        let (engines, chronicle) = (self.roster.engines.borrow(), self.roster.chronicle.borrow());
+        let (engines, gone) = (self.roster.engines.borrow(), self.roster.gone.borrow());
         let state_of = move |rank: u32| match (self.roster.is_excluded(rank), engines.get(&rank)) {
             (true, _) => MemberState::AdminExcluded,
             (false, Some(member)) if member.is_in => MemberState::Joined,
             (false, Some(_)) => MemberState::Starting,
-            (false, None) => match chronicle.gone.get(&rank) {
+            (false, None) => match gone.get(&rank) {
                 Some(true) => MemberState::Stopped,
-                Some(false) if chronicle.apart.contains(&rank) => MemberState::Apart,
+                Some(false) if self.roster.apart.borrow().contains(&rank) => MemberState::Apart,
                 Some(false) => MemberState::Excluded,
-                None if chronicle.has_stopped(rank) => MemberState::Stopped,
+                None if self.roster.chronicle.has_stopped(rank) => MemberState::Stopped,
                 None => MemberState::Starting,
             },
         };
@@ -106,7 +106,7 @@ impl<E: Env> System<E> {
                 rank,
                 storage,
                 state,
-                replica: self.roster.replica_of(rank),
+                replica: self.seats.replica_of(rank),
                 copies: copies.get(&rank).cloned().unwrap_or_default(),
                 drain: self.maintenance.drain_of(rank),
                 cells: cells.get(&rank).copied(),

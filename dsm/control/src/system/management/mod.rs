@@ -14,6 +14,7 @@
 mod caches;
 mod engines;
 mod fault_domains;
+mod findings;
 mod members;
 mod pools;
 mod reports;

@@ -85,12 +85,12 @@ impl<E: Env> System<E> {
             management::EVENTS => {
                 let request: EventsRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.roster.events(&request, ask.responder.body_bytes_max()))
+                answer(&self.roster.chronicle.events(&request, ask.responder.body_bytes_max()))
             }
             management::NOTICES => {
                 let request: EventsRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.roster.notices(request.after, ask.responder.body_bytes_max()))
+                answer(&self.roster.chronicle.notices(request.after, ask.responder.body_bytes_max()))
             }
             management::FINDINGS => {
                 let request: EventsRequest = ask.body()?;

@@ -86,7 +86,7 @@ impl<E: Env> Membership<E> {
         let (rank, now) = (present.join.rank, self.service.env.clock().now());
         let mut said = self.said.borrow_mut();
         said.note(present, now);
-        let (engines, mut chronicle) = (self.roster.engines.borrow(), self.roster.chronicle.borrow_mut());
+        let (engines, mut apart) = (self.roster.engines.borrow(), self.roster.apart.borrow_mut());
         let is_in = |rank: u32| engines.get(&rank).is_some_and(|member| member.is_in);
         let counts = |(one, other): &&Pair| {
             let is_there = |rank: u32| is_in(rank) || said.is_settled(rank, now);
@@ -107,14 +107,14 @@ impl<E: Env> Membership<E> {
                 .contains(&rank)
         };
         let stays_out = match is_new {
-            true => !is_in(rank) && chronicle.apart.contains(&rank),
+            true => !is_in(rank) && apart.contains(&rank),
             false => !others.is_empty() && (has_to_wait || is_left_out()),
         };
         if !stays_out || self.service.env.planted(Bug::ForgottenPair) {
-            chronicle.apart.remove(&rank);
+            apart.remove(&rank);
             return Ok(());
         }
-        chronicle.apart.insert(rank);
+        apart.insert(rank);
         let others: Vec<_> = others.iter().map(u32::to_string).collect();
         let text = match others.is_empty() {
             true => "this engine and others did not reach each other; a new leader finds out".to_owned(),

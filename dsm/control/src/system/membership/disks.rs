@@ -11,14 +11,16 @@ use daos_dsm::{
 };
 use daos_xstream::{Clock, Env, join_all, timeout};
 
-use super::roster::Roster;
+use super::nodes::Nodes;
 
 /// How long a silent engine is waited for.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-impl<E: Env> Roster<E> {
+impl<E: Env> Nodes<E> {
     async fn ask_disk(&self, rank: u32) -> Option<Answer> {
-        self.life_of(rank).filter(|_| self.service.leadership.has_feature_level(2).unwrap_or(false))?;
+        self.roster
+            .life_of(rank)
+            .filter(|_| self.service.leadership.has_feature_level(2).unwrap_or(false))?;
         let (clock, first) =
             (self.service.env.clock(), self.service.reach.to(vec![TargetId { rank, index: 0 }]));
         timeout(clock, clock.now() + PATIENCE, first.ask(Order::Disk)).await.ok()?.ok()?.pop()
@@ -31,8 +33,8 @@ impl<E: Env> Roster<E> {
     }
 
     /// One for each engine whose disk is full or fails.
-    pub(super) async fn disk_findings(&self) -> Vec<Finding> {
-        let ranks: Vec<u32> = self.engines.borrow().keys().copied().collect();
+    pub async fn disk_findings(&self) -> Vec<Finding> {
+        let ranks: Vec<u32> = self.roster.engines.borrow().keys().copied().collect();
         let finding = async |rank| match self.ask_disk(rank).await? {
             Answer::Disk { fault, .. } => Some(Finding::fault(&fault?)),
             _ => None,

@@ -5,31 +5,46 @@
 //! * The system works at one feature level. Each of its engines has that level or a higher one. So each release opens the systems of all earlier ones.
 //! * That level rises when every engine whose storage is not given up has joined with a higher one. It never falls.
 
+use std::rc::Rc;
+
 use daos_dsm::rpc::engine::Join;
 use daos_xstream::{Bug, Env, rpc::Status};
 
-use super::roster::Roster;
-use crate::{pool_service::FIRST_FEATURE_LEVEL, refusal::Refusal};
+use crate::{
+    pool_service::{FIRST_FEATURE_LEVEL, PoolService},
+    refusal::Refusal,
+    system::register::Register,
+};
 
 /// The refusal of an engine whose release does not fit its system. That engine ends.
 pub const MISFIT: Status = Status::BAD_PROTOCOL;
 
-impl<E: Env> Roster<E> {
+/// The feature levels of the system and of its engines.
+pub struct Features<E: Env> {
+    service: Rc<PoolService<E>>,
+    register: Rc<Register<E>>,
+}
+
+impl<E: Env> Features<E> {
+    pub fn new(service: &Rc<PoolService<E>>, register: &Rc<Register<E>>) -> Self {
+        Self { service: service.clone(), register: register.clone() }
+    }
+
     /// The feature level at which the system works.
     pub fn feature_level(&self) -> Result<u32, Refusal> {
         Ok(self.register.feature_level(None)?.unwrap_or(FIRST_FEATURE_LEVEL))
     }
 
     /// For a new leader, before it reads anything else. A new system begins at the level of its first leader.
-    pub fn begin_features(&self) -> Result<(), Refusal> {
+    pub fn begin(&self) -> Result<(), Refusal> {
         if self.register.feature_level(None)?.is_none() && self.register.engines()?.is_empty() {
             self.register.note_feature_level(None, self.service.leadership.config.feature_level())?;
         }
-        self.check_features(self.service.leadership.config.feature_level())
+        self.check(self.service.leadership.config.feature_level())
     }
 
     /// Refuses an engine that has this feature level, unless it can work in the system.
-    pub(super) fn check_features(&self, own: u32) -> Result<(), Refusal> {
+    pub(super) fn check(&self, own: u32) -> Result<(), Refusal> {
         let level = self.feature_level()?;
         if own >= level {
             return Ok(());
@@ -42,16 +57,16 @@ impl<E: Env> Roster<E> {
     }
 
     /// Notes the feature level of an engine that is being taken in. The session settles it.
-    pub(super) fn note_features(&self, join: &Join) -> Result<(), Refusal> {
-        self.check_features(join.feature_level)?;
+    pub fn note(&self, join: &Join) -> Result<(), Refusal> {
+        self.check(join.feature_level)?;
         if self.register.feature_level(Some(join.rank))? != Some(join.feature_level) {
             self.register.note_feature_level(Some(join.rank), join.feature_level)?;
         }
-        self.raise_features()
+        self.raise()
     }
 
     /// Switches on each further feature level that all engines have. The session settles it.
-    pub(super) fn raise_features(&self) -> Result<(), Refusal> {
+    pub fn raise(&self) -> Result<(), Refusal> {
         for level in self.feature_level()? + 1..=self.service.leadership.config.feature_level() {
             if !self.engines_behind()?.is_empty() && !self.service.env.planted(Bug::EarlyFeatures) {
                 break;

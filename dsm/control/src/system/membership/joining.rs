@@ -28,7 +28,9 @@ use crate::{
         state::{Missed, PoolState},
     },
     refusal::Refusal,
-    system::{pools::Maps, register::Register, replication::Steering, time::Jump},
+    system::{
+        pools::Maps, register::Register, replication::Steering, seats::Seats, space::Offers, time::Jump,
+    },
     target::{MARGIN_MS_MAX, time_us},
     timeout_canaries::UNASKED_CLOCKS,
 };
@@ -48,6 +50,8 @@ pub struct Membership<E: Env> {
     pub(super) service: Rc<PoolService<E>>,
     pub(super) register: Rc<Register<E>>,
     pub(super) roster: Rc<Roster<E>>,
+    pub(super) seats: Rc<Seats<E>>,
+    pub(super) offers: Rc<Offers<E>>,
     pub(super) keys: Rc<Keys<E>>,
     pub(super) maps: Rc<Maps<E>>,
     pub(super) steering: Rc<Steering<E>>,
@@ -62,17 +66,19 @@ pub struct Membership<E: Env> {
 
 impl<E: Env> Membership<E> {
     pub fn new(
-        service: &Rc<PoolService<E>>,
-        register: &Rc<Register<E>>,
         roster: &Rc<Roster<E>>,
+        seats: &Rc<Seats<E>>,
+        offers: &Rc<Offers<E>>,
         keys: &Rc<Keys<E>>,
         maps: &Rc<Maps<E>>,
         steering: &Rc<Steering<E>>,
     ) -> Self {
         Self {
-            service: service.clone(),
-            register: register.clone(),
+            service: roster.service.clone(),
+            register: roster.register.clone(),
             roster: roster.clone(),
+            seats: seats.clone(),
+            offers: offers.clone(),
             keys: keys.clone(),
             maps: maps.clone(),
             steering: steering.clone(),
@@ -137,8 +143,8 @@ impl<E: Env> Membership<E> {
         let Some(member) = engines.get_mut(&join.rank).filter(|member| member.join.life == join.life) else {
             return Ok(join.clone());
         };
-        if member.is_in && join.bytes != member.join.bytes && self.roster.may_offer_less(join)? {
-            self.roster.refresh_offer_soon(join.rank);
+        if member.is_in && join.bytes != member.join.bytes && self.offers.may_offer_less(join)? {
+            self.offers.refresh_offer_soon(join.rank);
         } else if member.is_in && join.bytes > member.join.bytes {
             self.register.note_offer(join.rank, join.bytes)?;
             member.join.bytes = join.bytes;
@@ -208,13 +214,13 @@ impl<E: Env> Membership<E> {
         if !self.jump.borrow().admits(join.rank, self.service.env.clock().now()) {
             return Err(Refusal::new(Status::TRY_AGAIN, "the system's time has just changed"));
         }
-        self.roster.check_features(join.feature_level)?;
+        self.roster.features.check(join.feature_level)?;
         self.note_life(join)?;
         let rank = join.rank;
         let is_first = !self.register.engines()?.contains_key(&rank);
         self.register.claim(rank, join.storage).await?;
         self.register.note_fault_domain(rank, &join.fault_domain)?;
-        self.roster.note_features(join)?;
+        self.roster.features.note(join)?;
         self.register.note_offer(rank, join.bytes)?;
         self.service.reach.engine_count.set(self.register.engines()?.len());
         self.check_wanted(rank)?;
@@ -236,11 +242,11 @@ impl<E: Env> Membership<E> {
             if taken.is_ok() {
                 member.is_in = true;
                 member.heard = self.service.env.clock().now();
-                let was_gone = self.roster.chronicle.borrow_mut().gone.remove(&rank).is_some();
+                let was_gone = self.roster.gone.borrow_mut().remove(&rank).is_some();
                 // Or an earlier leader knew that it was gone, and the next one has to know that it is back.
-                let was_gone = was_gone || self.roster.chronicle.borrow().is_last_heard_gone(rank);
+                let was_gone = was_gone || self.roster.chronicle.is_last_heard_gone(rank);
                 if is_first || was_gone || earlier.is_some_and(|earlier| earlier.join.life != join.life) {
-                    self.roster.note(EventKind::Joined, rank);
+                    self.roster.chronicle.note(EventKind::Joined, rank);
                 }
             } else {
                 engines.remove(&rank);

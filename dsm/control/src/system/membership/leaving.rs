@@ -28,7 +28,7 @@ pub const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 impl<E: Env> Membership<E> {
     /// Has those who have taken the place of a lost replica vote instead of it. One changes at a time; it is called again and again.
     fn keep_replicas(&self, session: &Session<E>) -> Result<(), Refusal> {
-        let (count, voters, learners) = (self.roster.replica_count(), session.voters(), session.learners());
+        let (count, voters, learners) = (self.seats.replica_count(), session.voters(), session.learners());
         for place in 0..count {
             let Some(successor) = self.register.successor_at(place, count)? else { continue };
             let is_at = |replica: &&u64| (**replica - 1) % u64::from(count) == u64::from(place);
@@ -65,7 +65,7 @@ impl<E: Env> Membership<E> {
         loop {
             clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
             if let Some(session) = &self.service.leadership.session
-                && !self.roster.is_seated()
+                && !self.seats.is_seated()
                 && let Err(refusal) = self.keep_replicas(session)
             {
                 tracing::warn!(
@@ -90,7 +90,7 @@ impl<E: Env> Membership<E> {
             drop(engines);
             for rank in silent {
                 // It may have said so to an earlier leader, or have been that leader.
-                let has_stopped = self.roster.chronicle.borrow().has_stopped(rank);
+                let has_stopped = self.roster.chronicle.has_stopped(rank);
                 if !has_stopped {
                     tracing::warn!(
                         rank,
@@ -106,15 +106,15 @@ impl<E: Env> Membership<E> {
     fn go_on_without(&self, rank: u32, has_stopped: bool) {
         self.roster.engines.borrow_mut().remove(&rank);
         self.service.reach.lose(rank);
-        self.roster.chronicle.borrow_mut().gone.insert(rank, has_stopped);
+        self.roster.gone.borrow_mut().insert(rank, has_stopped);
         let (is_excluded, is_apart) =
-            (self.roster.is_excluded(rank), self.roster.chronicle.borrow().apart.contains(&rank));
-        let is_noted = self.roster.chronicle.borrow().has_stopped(rank);
+            (self.roster.is_excluded(rank), self.roster.apart.borrow().contains(&rank));
+        let is_noted = self.roster.chronicle.has_stopped(rank);
         match (has_stopped, is_apart) {
             _ if is_excluded || is_noted => {}
-            (true, _) => self.roster.note(EventKind::Stopped, rank),
-            (false, true) => self.roster.note(EventKind::Apart, rank),
-            (false, false) => self.roster.note(EventKind::Silent, rank),
+            (true, _) => self.roster.chronicle.note(EventKind::Stopped, rank),
+            (false, true) => self.roster.chronicle.note(EventKind::Apart, rank),
+            (false, false) => self.roster.chronicle.note(EventKind::Silent, rank),
         }
         if let Err(refusal) = self.mark(rank, None) {
             tracing::warn!(rank, error = refusal.message, "the pools do not know yet that an engine is gone");

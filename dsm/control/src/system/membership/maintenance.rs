@@ -17,6 +17,7 @@ use crate::{
         pools::Maps,
         register::Register,
         replication::Steering,
+        seats::Seats,
         space::{Accounts, Cells, Dependents},
     },
     table::Row,
@@ -27,6 +28,7 @@ pub struct Maintenance<E: Env> {
     pub service: Rc<PoolService<E>>,
     pub register: Rc<Register<E>>,
     pub roster: Rc<Roster<E>>,
+    pub seats: Rc<Seats<E>>,
     pub maps: Rc<Maps<E>>,
     pub accounts: Rc<Accounts<E>>,
     pub cells: Rc<Cells<E>>,
@@ -67,6 +69,7 @@ impl<E: Env> Maintenance<E> {
             if changed {
                 self.register.exclude(*rank, request.is_out)?;
                 self.roster
+                    .chronicle
                     .note(if request.is_out { EventKind::Excluded } else { EventKind::Readmitted }, *rank);
             }
         }
@@ -132,13 +135,13 @@ impl<E: Env> Maintenance<E> {
         self.register.note_losses(rank, &poorer.iter().map(|pool| pool.uuid).collect())?;
         self.register.note_vacated(rank, is_drained && poorer.is_empty())?;
         self.register.give_up(rank)?;
-        self.roster.raise_features()?;
+        self.roster.features.raise()?;
         // Whoever takes its place is wanted.
         self.roster.wish(rank, |wish| Wish { is_drained: false, ..wish })?;
         if self.service.reach.excluded.borrow_mut().remove(&rank) {
             self.register.exclude(rank, false)?;
         }
-        self.roster.note(
+        self.roster.chronicle.note(
             if poorer.is_empty() && !self.service.pools.with_table().is_empty() {
                 EventKind::Replaced
             } else {
@@ -152,7 +155,7 @@ impl<E: Env> Maintenance<E> {
                  and run daos filesystem verify before you destroy pool {}",
                 doubtful.join(", ")
             );
-            self.roster.notify(rank, "Uncounted", &text);
+            self.roster.chronicle.notify(rank, "Uncounted", &text);
         }
         self.service.admission.log_system_request(number, poorer.len() as u64)?;
         session.settled().await?;

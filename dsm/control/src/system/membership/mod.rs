@@ -2,12 +2,18 @@
 //!
 //! | Part | Job | Uses |
 //! |---|---|---|
-//! | [`Roster`] | the engines that run, their incarnations and their desired state | |
+//! | `Chronicle` | events and notices | |
+//! | `Features` | the feature level of the system | |
+//! | `EngineTimeout` | the length of leases | |
+//! | [`Roster`] | the engines that run, their incarnations and their desired state | it holds those three |
+//! | [`Properties`] | the properties of the system | the roster |
+//! | [`Nodes`] | asks engines about their drives and links | the roster |
 //! | [`Keys`] | the keys of users; engines hear of revocations with their leases | the roster |
-//! | [`Membership`] | takes engines in, renews their leases, and goes on without silent ones | both, `replication`, the maps of `pools` |
-//! | [`Maintenance`] | stops, drains, excludes, replaces and removes engines | the roster, `replication`, `space`, the maps of `pools` |
+//! | [`Membership`] | takes engines in, renews their leases, and goes on without silent ones | the roster, the keys, `seats`, the offers of `space`, `replication`, the maps of `pools` |
+//! | [`Maintenance`] | stops, drains, excludes, replaces and removes engines | the roster, `seats`, `replication`, `space`, the maps of `pools` |
 
 mod apart;
+mod chronicle;
 mod disks;
 mod engine_timeout;
 mod features;
@@ -29,7 +35,9 @@ pub use features::MISFIT;
 pub use joining::Membership;
 pub use keys::Keys;
 pub use maintenance::Maintenance;
+pub use nodes::Nodes;
 pub use pauses::ask_for_paused_pools;
+pub use properties::Properties;
 pub use removal::REUSED_RANK;
 pub use roster::{Member, Roster, Wish, ranks};
 pub use stopping::{STOP_GRACE, listed, stop_ordered};

@@ -1,5 +1,7 @@
 //! The leader passes an administrator's requests about hardware on to the engine that has it.
 
+use std::rc::Rc;
+
 use daos_dsm::{
     pool_map::TargetId,
     rpc::{
@@ -10,9 +12,19 @@ use daos_dsm::{
 use daos_xstream::{Address, Env, rpc::Status};
 
 use super::roster::Roster;
-use crate::{engines::over_network, refusal::Refusal};
+use crate::{engines::over_network, pool_service::PoolService, refusal::Refusal};
 
-impl<E: Env> Roster<E> {
+/// Asks running engines about their hardware.
+pub struct Nodes<E: Env> {
+    pub(super) service: Rc<PoolService<E>>,
+    pub(super) roster: Rc<Roster<E>>,
+}
+
+impl<E: Env> Nodes<E> {
+    pub fn new(service: &Rc<PoolService<E>>, roster: &Rc<Roster<E>>) -> Rc<Self> {
+        Rc::new(Self { service: service.clone(), roster: roster.clone() })
+    }
+
     /// The reply of the engine of this rank.
     pub async fn ask_node(&self, rank: u32, request: NodeRequest) -> Result<NodeReply, Refusal> {
         self.check_joined(rank)?;
@@ -37,20 +49,20 @@ impl<E: Env> Roster<E> {
     fn may_not_know(&self, rank: u32, request: NodeRequest) -> bool {
         use NodeRequest::{AddDrives, Drives, TestLink};
         !matches!(request, Drives { .. } | AddDrives { .. } | TestLink { .. })
-            && self.engines.borrow().get(&rank).is_some_and(|member| member.join.feature_level < 2)
+            && self.roster.engines.borrow().get(&rank).is_some_and(|member| member.join.feature_level < 2)
     }
 
     /// The address that engine `from` calls to test its link to engine `to`.
     fn link_end(&self, from: u32, to: u32) -> Result<Option<Address>, Refusal> {
         self.check_joined(to)?;
-        let engines = self.engines.borrow();
+        let engines = self.roster.engines.borrow();
         // The first xstream does not call itself.
         let target = engines.get(&to).and_then(|member| member.join.targets.get(usize::from(from == to)));
         Ok(target.and_then(|addresses| over_network(addresses).into_iter().next()))
     }
 
     fn check_joined(&self, rank: u32) -> Result<(), Refusal> {
-        let status = match self.engines.borrow().get(&rank) {
+        let status = match self.roster.engines.borrow().get(&rank) {
             Some(member) if member.is_in => return Ok(()),
             None if self.service.reach.is_settled() => Status::NOT_FOUND,
             _ => Status::TRY_AGAIN,

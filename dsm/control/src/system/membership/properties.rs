@@ -1,23 +1,41 @@
 //! Properties of the system. They are records of the metadata, so they outlive the leader.
 
-use std::time::Duration;
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::properties::{SystemProperties, SystemProperty};
 use daos_xstream::{Env, rpc::Status};
 
 use super::roster::Roster;
-use crate::{refusal::Refusal, system::register};
+use crate::{
+    pool_service::PoolService,
+    refusal::Refusal,
+    system::register::{self, Register},
+};
 
 /// How long the leader waits for an absent engine, before other engines get its replicas and cells. That is longer than a reboot.
 const REPAIR_DELAY: Duration = Duration::from_secs(600);
 
-impl<E: Env> Roster<E> {
+/// Reads and changes the properties of the system.
+pub struct Properties<E: Env> {
+    service: Rc<PoolService<E>>,
+    register: Rc<Register<E>>,
+    roster: Rc<Roster<E>>,
+    /// The property, once it was read.
+    known_resync_rate: Cell<Option<Option<u64>>>,
+}
+
+impl<E: Env> Properties<E> {
+    pub fn new(service: &Rc<PoolService<E>>, register: &Rc<Register<E>>, roster: &Rc<Roster<E>>) -> Rc<Self> {
+        Rc::new(Self {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            known_resync_rate: Cell::default(),
+        })
+    }
+
     /// Makes a change, if there is one, and returns all properties. The caller settles it.
-    pub fn properties(
-        &self,
-        change: Option<SystemProperty>,
-        request: u64,
-    ) -> Result<SystemProperties, Refusal> {
+    pub fn update(&self, change: Option<SystemProperty>, request: u64) -> Result<SystemProperties, Refusal> {
         if let Some(SystemProperty::RepairDelaySeconds(seconds)) = change {
             if self.service.leadership.session.is_none() {
                 return Err(Refusal::new(
@@ -36,7 +54,7 @@ impl<E: Env> Roster<E> {
             })?;
         }
         if let Some(SystemProperty::EngineTimeoutSeconds(seconds)) = change {
-            self.service.admission.change_system_once(request, || self.timeout.set(seconds))?;
+            self.service.admission.change_system_once(request, || self.roster.timeout.set(seconds))?;
         }
         if let Some(SystemProperty::ResyncRate(rate)) = change {
             self.check_resync_rate(rate).map_err(|text| Refusal::new(Status::INVALID, text))?;
@@ -48,8 +66,8 @@ impl<E: Env> Roster<E> {
         let engines = self.register.engines()?.values().filter(|storage| !storage.is_nil()).count();
         let mut properties = SystemProperties::default();
         properties.repair_delay_seconds = self.register.property(register::REPAIR_DELAY)?;
-        properties.feature_level = self.feature_level()?;
-        properties.engines_upgraded = (engines - self.engines_behind()?.len()) as u32;
+        properties.feature_level = self.roster.features.feature_level()?;
+        properties.engines_upgraded = (engines - self.roster.features.engines_behind()?.len()) as u32;
         Ok(properties)
     }
 

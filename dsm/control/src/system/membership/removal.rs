@@ -151,7 +151,7 @@ impl<E: Env> Maintenance<E> {
             let text = "some engines have an older release; upgrade them first, or give lost ones up with dmg system replace";
             return Err(Refusal::new(Status::INVALID, text));
         }
-        if self.roster.has_seat(rank) {
+        if self.seats.has_seat(rank) {
             return in_use(format!(
                 "engine {rank} has a metadata replica; name other engines with dmg system set-replicas first"
             ));
@@ -205,13 +205,17 @@ impl<E: Env> Maintenance<E> {
         self.service.reach.excluded.borrow_mut().remove(&rank);
         self.register.remove(&self.service.env, rank)?;
         self.service.reach.engine_count.set(self.register.engines()?.len());
-        self.roster.chronicle.borrow_mut().gone.remove(&rank);
-        self.roster.notify(rank, "Removed", &format!("an administrator has removed engine {rank} for good"));
-        self.roster.raise_features()
+        self.roster.gone.borrow_mut().remove(&rank);
+        self.roster.chronicle.notify(
+            rank,
+            "Removed",
+            &format!("an administrator has removed engine {rank} for good"),
+        );
+        self.roster.features.raise()
     }
 
     /// Whether an engine may stay switched off.
     pub fn is_retired(&self, rank: u32) -> bool {
-        !self.roster.has_seat(rank) && matches!(self.drain_of(rank), Some(Drain::Done { .. }))
+        !self.seats.has_seat(rank) && matches!(self.drain_of(rank), Some(Drain::Done { .. }))
     }
 }

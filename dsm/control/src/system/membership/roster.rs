@@ -2,72 +2,25 @@
 
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
 };
 
 use daos_dsm::{
     pool_map::{NewTarget, PoolMap, TargetId},
-    rpc::{
-        control::page,
-        engine::Join,
-        members::{Event, EventKind, Events, EventsRequest},
-        notices::Notice,
-    },
+    rpc::engine::Join,
 };
-use daos_xstream::{Clock, Env, Time, rpc::Status};
+use daos_xstream::{Env, Time, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::engine_timeout::EngineTimeout;
+use super::{chronicle::Chronicle, engine_timeout::EngineTimeout, features::Features};
 use crate::{
     pool_service::{PoolService, state::PoolState},
     refusal::Refusal,
-    system::{register::Register, seats::Seats},
+    system::register::Register,
     table::{Replica, Row, State},
 };
-
-/// Events that are kept.
-const EVENTS_MAX: usize = 1000;
-
-/// What is known of engines that are not there, and what has happened.
-#[derive(Default)]
-pub struct Chronicle {
-    /// The system goes on without them. True: they had said that they stop.
-    pub gone: BTreeMap<u32, bool>,
-    /// They and others do not reach each other, so they have to stay out.
-    pub apart: BTreeSet<u32>,
-    pub events: VecDeque<Event>,
-    pub notices: VecDeque<Notice>,
-}
-
-impl Chronicle {
-    /// The number of the next event or notice.
-    pub fn next_number(&self) -> u64 {
-        let (event, notice) = (self.events.back(), self.notices.back());
-        1 + event.map_or(0, |event| event.number).max(notice.map_or(0, |notice| notice.number))
-    }
-
-    /// Whether an engine has stopped in order, and has not joined since.
-    pub fn has_stopped(&self, rank: u32) -> bool {
-        use EventKind::{Apart, Joined, Leads, Silent, Stopped};
-        let mut kinds = self.events.iter().rev().filter(|event| event.rank == rank).map(|event| event.kind);
-        kinds.find(|kind| matches!(kind, Apart | Joined | Leads | Silent | Stopped)) == Some(Stopped)
-    }
-
-    /// Whether the last that was heard of an engine is that it has gone.
-    pub fn is_last_heard_gone(&self, rank: u32) -> bool {
-        let of_it = |event: &&Event| event.rank == rank && event.kind != EventKind::Leads;
-        let last = self.events.iter().rev().find(of_it);
-        self.has_stopped(rank)
-            || last.is_some_and(|event| {
-                matches!(
-                    event.kind,
-                    EventKind::Apart | EventKind::Silent | EventKind::Stopped | EventKind::StoodIn
-                )
-            })
-    }
-}
 
 /// An engine of the system.
 pub struct Member {
@@ -110,18 +63,18 @@ pub fn ranks<'a>(replicas: impl Iterator<Item = &'a Replica>) -> Vec<u32> {
 
 /// The engines of the system: their incarnations, their history, and their desired state.
 pub struct Roster<E: Env> {
-    pub service: Rc<PoolService<E>>,
-    pub register: Rc<Register<E>>,
+    pub(super) service: Rc<PoolService<E>>,
+    pub(super) register: Rc<Register<E>>,
     /// The engines that run, by rank.
     pub engines: RefCell<BTreeMap<u32, Member>>,
-    /// The engines whose offer of space is being changed.
-    pub changing_offers: RefCell<BTreeSet<u32>>,
-    pub seats: Seats,
-    pub chronicle: RefCell<Chronicle>,
+    /// The system goes on without them. True: they had said that they stop.
+    pub gone: RefCell<BTreeMap<u32, bool>>,
+    /// They and others do not reach each other, so they have to stay out.
+    pub apart: RefCell<BTreeSet<u32>>,
     pub wishes: Wishes,
+    pub chronicle: Chronicle<E>,
+    pub features: Features<E>,
     pub timeout: EngineTimeout<E>,
-    /// The property, once it was read.
-    pub known_resync_rate: std::cell::Cell<Option<Option<u64>>>,
 }
 
 impl<E: Env> Roster<E> {
@@ -130,53 +83,24 @@ impl<E: Env> Roster<E> {
             service: service.clone(),
             register: register.clone(),
             engines: RefCell::default(),
-            changing_offers: RefCell::default(),
-            seats: Seats::default(),
-            chronicle: RefCell::default(),
+            gone: RefCell::default(),
+            apart: RefCell::default(),
             wishes: Wishes::default(),
+            chronicle: Chronicle::new(service, register),
+            features: Features::new(service, register),
             timeout: EngineTimeout::new(service),
-            known_resync_rate: Default::default(),
         })
     }
 
     /// Loads what is known of the engines, for a new leader.
-    pub fn load_chronicle(&self) -> Result<(), Refusal> {
+    pub fn load(&self) -> Result<(), Refusal> {
         self.timeout.load()?;
         self.wishes.0.replace(self.register.wishes()?);
         self.service.reach.excluded.replace(self.register.excluded()?);
-        let events = self.register.events()?;
-        let leads = |event: &&Event| event.kind == EventKind::Leads;
-        let leader = events.iter().rev().find(leads).map(|event| event.rank);
-        let of_engines = events.iter().filter(|event| event.kind != EventKind::Leads);
-        let newest: BTreeMap<u32, EventKind> = of_engines.map(|event| (event.rank, event.kind)).collect();
-        let is_apart = |(rank, kind): (u32, EventKind)| (kind == EventKind::Apart).then_some(rank);
-        let apart = newest.into_iter().filter_map(is_apart).collect();
-        let notices = self.stored_notices()?.into();
-        *self.chronicle.borrow_mut() =
-            Chronicle { events: events.into(), notices, apart, ..Chronicle::default() };
-        if leader != Some(self.service.leadership.config.rank) {
-            self.note(EventKind::Leads, self.service.leadership.config.rank);
-        }
+        self.chronicle.load()?;
+        self.apart.replace(self.chronicle.last_heard_apart());
+        self.chronicle.note_leader();
         Ok(())
-    }
-
-    /// Notes what has happened to an engine. It stays known if the next leader hears of it.
-    pub fn note(&self, kind: EventKind, rank: u32) {
-        let at_ms = self.service.env.clock().wall().0 / 1_000_000;
-        let number = self.chronicle.borrow().next_number();
-        let events = &mut self.chronicle.borrow_mut().events;
-        let event = Event { number, at_ms, rank, kind };
-        events.push_back(event);
-        let forgotten = (events.len() > EVENTS_MAX).then(|| events.pop_front()).flatten();
-        self.register.note(&event, forgotten.as_ref());
-    }
-
-    /// What has happened.
-    pub fn events(&self, request: &EventsRequest, bytes_max: usize) -> Events {
-        let chronicle = self.chronicle.borrow();
-        let is_new = |event: &&Event| request.after.is_none_or(|after| event.number > after);
-        let (events, more) = page(chronicle.events.iter().filter(is_new).copied(), bytes_max);
-        Events { events, more }
     }
 
     pub fn check_known(&self, ranks: &[u32]) -> Result<(), Refusal> {
@@ -234,13 +158,26 @@ impl<E: Env> Roster<E> {
         on.iter().filter_map(|target| Some(engines.get(&target.id.rank)?.join.copies)).max().unwrap_or(0)
     }
 
-    /// Whether a pool on these targets needs a table even without copies. Without one, a lost drive would keep its whole engine out.
-    pub fn needs_table(&self, on: &[NewTarget]) -> bool {
+    /// Whether one of these targets lies on drives.
+    pub fn has_drives(&self, on: &[NewTarget]) -> bool {
         let engines = self.engines.borrow();
         let has_drives = |target: &NewTarget| {
             engines.get(&target.id.rank).is_some_and(|member| member.join.drive_faults.is_some())
         };
-        self.replica_count() > 0 && on.iter().any(has_drives)
+        on.iter().any(has_drives)
+    }
+
+    /// How an administrator gives one engine, or any, more space.
+    pub fn how_to_enlarge(&self, rank: Option<u32>) -> &'static str {
+        let engines = self.engines.borrow();
+        let meant = || engines.values().filter(|member| rank.is_none_or(|rank| rank == member.join.rank));
+        match [true, false]
+            .map(|has_drives| meant().any(|member| member.join.drive_faults.is_some() == has_drives))
+        {
+            [true, false] => "use dmg storage add for a new drive or dmg storage grow for an enlarged one",
+            [false, true] => "raise bdev_size (--size of a development engine)",
+            _ => "use dmg storage add or grow (without drives, raise bdev_size)",
+        }
     }
 
     /// Whether this incarnation of an engine has to stop. If the record cannot be read, it does not.
@@ -269,7 +206,7 @@ impl<E: Env> Roster<E> {
     pub fn is_unknown(&self, rank: u32) -> bool {
         self.life_of(rank).is_none()
             && !self.service.reach.is_settled()
-            && !self.chronicle.borrow().gone.contains_key(&rank)
+            && !self.gone.borrow().contains_key(&rank)
             && !self.register.is_removed(rank)
     }
 

@@ -81,7 +81,7 @@ impl<E: Env> Links<E> {
     /// A leader has nobody to take leave of. The next one finds its stop among the events.
     async fn note_own_stop(&self) {
         let Some(system) = self.system() else { return };
-        system.roster.note(EventKind::Stopped, system.service.leadership.config.rank);
+        system.roster.chronicle.note(EventKind::Stopped, system.service.leadership.config.rank);
         let clock = self.env().clock();
         let _ = timeout(clock, clock.now() + LAST_WORD_MAX, system.service.leadership.leads_still()).await;
     }
@@ -158,14 +158,14 @@ impl<E: Env> Maintenance<E> {
 
     fn loss_of_majority(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
         // During a move, both the present voters and the future ones need their majority.
-        let mut voters: Vec<u32> = self.roster.numbered_seats().into_iter().map(|(rank, _)| rank).collect();
-        voters.retain(|rank| self.roster.replica_of(*rank) == ReplicaState::Votes);
-        let wanted = self.roster.is_seated().then(|| self.roster.wanted_seats());
+        let mut voters: Vec<u32> = self.seats.numbered_seats().into_iter().map(|(rank, _)| rank).collect();
+        voters.retain(|rank| self.seats.replica_of(*rank) == ReplicaState::Votes);
+        let wanted = self.seats.is_seated().then(|| self.seats.wanted_seats());
         [voters].into_iter().chain(wanted).find_map(|voters| self.loss_among(voters, ranks, going))
     }
 
     fn loss_among(&self, voters: Vec<u32>, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
-        let silent = self.roster.silent_seats();
+        let silent = self.seats.silent_seats();
         let left = voters
             .iter()
             .filter(|rank| !silent.contains(rank))

@@ -43,7 +43,9 @@ impl<E: Env> Maintenance<E> {
         }
         for &rank in ranks.iter().filter(|rank| self.roster.wishes.of(**rank).is_drained != is_drained) {
             self.roster.wish(rank, |wish| Wish { is_drained, ..wish })?;
-            self.roster.note(if is_drained { EventKind::Drained } else { EventKind::Reintegrated }, rank);
+            self.roster
+                .chronicle
+                .note(if is_drained { EventKind::Drained } else { EventKind::Reintegrated }, rank);
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`Maps`] | tells engines the maps of pools that have no table | the roster |
 //! | [`Orphans`] | guards the files of pools that the metadata has forgotten | the roster |
-//! | [`Provisioner`] | all the rest | both, the accounts of `space`, `replication` |
+//! | [`Provisioner`] | all the rest | both, `seats`, the accounts of `space`, `replication` |
 //!
 //! | Files of the provisioner | For |
 //! |---|---|

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
 use daos_dsm::{
     access::{Acl, Identity, Ownership},
-    pool_map::{PoolMap, TargetId},
+    pool_map::{NewTarget, PoolMap, TargetId},
     rpc::{
         control::{Label, Name, PoolCreate, PoolDestroy, PoolEntry, PoolLookup},
         redundancy::Redundancy,
@@ -28,6 +28,7 @@ use crate::{
         membership::Roster,
         register::Register,
         replication::{Steering, reserved_by},
+        seats::Seats,
         several::RETRY_INTERVAL,
         space::Accounts,
     },
@@ -39,6 +40,7 @@ pub struct Provisioner<E: Env> {
     pub service: Rc<PoolService<E>>,
     pub register: Rc<Register<E>>,
     pub roster: Rc<Roster<E>>,
+    pub seats: Rc<Seats<E>>,
     pub maps: Rc<Maps<E>>,
     pub accounts: Rc<Accounts<E>>,
     pub steering: Rc<Steering<E>>,
@@ -87,7 +89,7 @@ impl<E: Env> Provisioner<E> {
             self.check_named(named, &targets)?;
         }
         let usual = Some(self.roster.usual_rd_fac(&targets))
-            .filter(|rd_fac| *rd_fac > 0 || self.roster.needs_table(&targets));
+            .filter(|rd_fac| *rd_fac > 0 || self.needs_table(&targets));
         if let Some(redundant) =
             redundant.or(usual.map(|rd_fac| (PoolSize::Bytes(request.bytes), Redundancy::new(rd_fac))))
         {
@@ -103,6 +105,11 @@ impl<E: Env> Provisioner<E> {
         }
         self.service.pools.busy.borrow_mut().remove(&uuid);
         result
+    }
+
+    /// Whether a pool on these targets needs a table even with one replica. Without one, a lost drive would keep its whole engine out.
+    fn needs_table(&self, on: &[NewTarget]) -> bool {
+        self.seats.replica_count() > 0 && self.roster.has_drives(on)
     }
 
     /// A closed pool may come back with its drive. Its label and size are not known until then, so neither may be given away.

@@ -76,7 +76,7 @@ impl<E: Env> Steering<E> {
         floor.add_fork(engine);
         let (rows, floors) = (vec![(vpool.ordinal, row)], vec![(vpool.ordinal, floor)]);
         pool.apply(&Command::Rows { rows, floors, map: None }, &self.service.leadership.config.limits)?;
-        self.roster.notify(engine, "Forked", &fork_text(&pool.name(), engine));
+        self.roster.chronicle.notify(engine, "Forked", &fork_text(&pool.name(), engine));
         Ok(())
     }
 
@@ -97,7 +97,7 @@ impl<E: Env> Steering<E> {
             vpool.ordinal,
             pool.name()
         );
-        self.roster.notify(rank, "SetAside", &text);
+        self.roster.chronicle.notify(rank, "SetAside", &text);
         Ok(())
     }
 }

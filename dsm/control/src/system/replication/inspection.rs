@@ -63,7 +63,8 @@ impl<E: Env> Steering<E> {
     /// What is known of the files of a replica.
     pub(super) fn heard(&self, progress: &Progress, replica: &Replica) -> Heard {
         let Some(life) = self.roster.life_of(replica.engine) else {
-            let presence = self.roster.repair_delay().and_then(|delay| self.presence(replica.engine, delay));
+            let presence =
+                self.properties.repair_delay().and_then(|delay| self.presence(replica.engine, delay));
             return if matches!(presence, Ok(Presence::Gone)) { Heard::Nothing } else { Heard::Awaited };
         };
         let answer = progress.inspections.get(&replica.engine).filter(|answer| answer.life == life);
@@ -179,7 +180,7 @@ impl<E: Env> Steering<E> {
                 "replicas of pool {} on engine {engine} cannot be read, and are replaced without having been compared; check its drives",
                 pool.name()
             );
-            self.roster.notify(engine, "Unread", &text);
+            self.roster.chronicle.notify(engine, "Unread", &text);
         }
         if replica.state.is_complete() {
             progress.asking_since.get_or_insert(at);
@@ -215,7 +216,7 @@ impl<E: Env> Steering<E> {
             floor.hear(&row, engine, mark);
         }
         if floor.forks().count() > before.forks().count() {
-            self.roster.notify(engine, "Forked", &super::losses::fork_text(&pool.name(), engine));
+            self.roster.chronicle.notify(engine, "Forked", &super::losses::fork_text(&pool.name(), engine));
         }
         if is_of_the_future {
             row.revision = mark.term + REVISION_MARGIN;

@@ -68,7 +68,7 @@ impl<E: Env> Steering<E> {
             "engine {engine} lacks writes to pool {} that it had acknowledged; unless its disk was restored on purpose, check that the drive honours flushes",
             pool.name()
         );
-        if !self.roster.notify(engine, "WentBack", &text) {
+        if !self.roster.chronicle.notify(engine, "WentBack", &text) {
             return;
         }
         for pool in self.service.pools.with_table() {
@@ -191,7 +191,11 @@ impl<E: Env> Steering<E> {
             vpools_text(count as usize),
             pool.name()
         );
-        self.roster.notify(keep.unwrap_or(self.service.leadership.config.rank), "LossAccepted", &text);
+        self.roster.chronicle.notify(
+            keep.unwrap_or(self.service.leadership.config.rank),
+            "LossAccepted",
+            &text,
+        );
         // A repeated request may have ended meanwhile.
         if self.service.admission.system_outcome(number)?.is_none() {
             self.service.admission.log_system_request(number, count.into())?;

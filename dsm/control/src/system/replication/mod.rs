@@ -34,7 +34,7 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    membership::Roster,
+    membership::{Nodes, Properties, Roster},
     register::Register,
     space::{Accounts, Cells},
 };
@@ -116,6 +116,8 @@ pub(super) struct Steering<E: Env> {
     service: Rc<PoolService<E>>,
     register: Rc<Register<E>>,
     roster: Rc<Roster<E>>,
+    properties: Rc<Properties<E>>,
+    nodes: Rc<Nodes<E>>,
     accounts: Rc<Accounts<E>>,
     cells: Rc<Cells<E>>,
     vpools: RefCell<BTreeMap<VpoolName, Progress>>,
@@ -138,6 +140,8 @@ impl<E: Env> Steering<E> {
         service: &Rc<PoolService<E>>,
         register: &Rc<Register<E>>,
         roster: &Rc<Roster<E>>,
+        properties: &Rc<Properties<E>>,
+        nodes: &Rc<Nodes<E>>,
         accounts: &Rc<Accounts<E>>,
         cells: &Rc<Cells<E>>,
     ) -> Rc<Self> {
@@ -145,6 +149,8 @@ impl<E: Env> Steering<E> {
             service: service.clone(),
             register: register.clone(),
             roster: roster.clone(),
+            properties: properties.clone(),
+            nodes: nodes.clone(),
             accounts: accounts.clone(),
             cells: cells.clone(),
             vpools: RefCell::default(),

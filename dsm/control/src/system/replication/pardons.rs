@@ -40,7 +40,7 @@ impl<E: Env> Steering<E> {
     }
 
     async fn pardon(&self, rank: u32) {
-        let Some(recovered_for) = self.roster.disk_recovered_for(rank).await else { return };
+        let Some(recovered_for) = self.nodes.disk_recovered_for(rank).await else { return };
         for progress in self.vpools.borrow_mut().values_mut() {
             let Some(setback) = progress.setbacks.get_mut(&rank).filter(|setback| setback.count > 0) else {
                 continue;

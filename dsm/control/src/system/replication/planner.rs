@@ -180,7 +180,7 @@ impl<E: Env> Steering<E> {
         rows: Vec<Row>,
         totals: &Totals,
     ) -> Result<View, Refusal> {
-        let (delay, mut engines) = (self.roster.repair_delay()?, BTreeMap::new());
+        let (delay, mut engines) = (self.properties.repair_delay()?, BTreeMap::new());
         for first in map.targets().iter().filter(|target| target.id.index == 0) {
             let mut engine = self.engine_view(first.id.rank, delay, totals)?;
             if engine.life().is_none() {

@@ -98,7 +98,7 @@ impl<E: Env> Steering<E> {
     pub fn check_enough_left(&self, going: &[u32]) -> Result<(), Refusal> {
         for pool in self.service.pools.with_table() {
             self.check_levels_stay(&pool, going)?;
-            let (totals, delay) = (self.totals(), self.roster.repair_delay()?);
+            let (totals, delay) = (self.totals(), self.properties.repair_delay()?);
             let mut view = self.view(&pool, &totals)?;
             let is_staying = |rank: &u32, engine: &Engine| !engine.is_drained && !going.contains(rank);
             if view.engines.iter().filter(|(rank, engine)| is_staying(rank, engine)).count()

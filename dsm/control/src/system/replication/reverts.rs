@@ -71,7 +71,7 @@ impl<E: Env> Steering<E> {
                         "the replica of vpool {vpool} on engine {engine} cannot be reverted: {}",
                         refusal.message
                     );
-                    self.roster.notify(engine, "NoUndo", &text);
+                    self.roster.chronicle.notify(engine, "NoUndo", &text);
                 }
             }
         }
@@ -147,7 +147,7 @@ impl<E: Env> Steering<E> {
             "an administrator has reverted {} of pool {name} to an older state",
             vpools_text(chosen.len())
         );
-        self.roster.notify(chosen[0].2, "Reverted", &text);
+        self.roster.chronicle.notify(chosen[0].2, "Reverted", &text);
         self.service.admission.log_system_request(number, chosen.len() as u64)?;
         // Until then the pool map calls them lost, and clients do not wait for them.
         let (clock, is_served) = (self.service.env.clock(), |vpool| row_of(&pool, vpool).serving().is_some());

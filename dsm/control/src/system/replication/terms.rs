@@ -161,7 +161,7 @@ impl<E: Env> Steering<E> {
             addressed,
             consulted,
             may_have_fork: floor.may_have_fork(),
-            resync_rate: self.roster.resync_rate(),
+            resync_rate: self.properties.resync_rate(),
         }
     }
 

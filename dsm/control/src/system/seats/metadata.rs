@@ -61,12 +61,12 @@ fn foreign(rank: u32) -> String {
 impl<E: Env> System<E> {
     pub async fn metadata_findings(&self) -> Vec<Finding> {
         let Some(session) = &self.service.leadership.session else { return Vec::new() };
-        let ranks = session.forked_ranks(self.roster.numbered_seats()).await;
+        let ranks = session.forked_ranks(self.seats.numbered_seats()).await;
         let mut texts: Vec<String> = ranks.iter().copied().map(forked).collect();
-        texts.extend(self.roster.silent_seats().into_iter().filter(|rank| !ranks.contains(rank)).map(silent));
+        texts.extend(self.seats.silent_seats().into_iter().filter(|rank| !ranks.contains(rank)).map(silent));
         if let Some(links) = self.service.env.locals().get::<Links<E>>() {
             texts.extend(links.engines().foreign_ranks().await.into_iter().map(foreign));
         }
-        texts.into_iter().map(|text| Finding::fault(&text)).chain(self.roster.seat_findings()).collect()
+        texts.into_iter().map(|text| Finding::fault(&text)).chain(self.seats.seat_findings()).collect()
     }
 }

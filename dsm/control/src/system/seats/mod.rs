@@ -25,6 +25,7 @@ pub use keeper::Keeper;
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
+    rc::Rc,
     time::Duration,
 };
 
@@ -36,10 +37,10 @@ use daos_xstream::{Clock, Env, Fabric, Time, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::membership::Roster;
+use super::{membership::Roster, register::Register};
 use crate::{
     engines::over_network,
-    pool_service::SystemConfig,
+    pool_service::{PoolService, SystemConfig},
     rdb::{
         Batch, Table,
         group::{Session, canaries::OLD_SEATS, numbers},
@@ -65,9 +66,11 @@ struct Record {
     lives: BTreeMap<u32, Uuid>,
 }
 
-/// The leader's state.
-#[derive(Default)]
-pub(super) struct Seats {
+/// The leader's record of seats.
+pub struct Seats<E: Env> {
+    service: Rc<PoolService<E>>,
+    register: Rc<Register<E>>,
+    roster: Rc<Roster<E>>,
     record: RefCell<Option<Record>>,
     /// The version of the contacts that engines are told, and since when.
     published: Cell<(u64, Time)>,
@@ -75,21 +78,32 @@ pub(super) struct Seats {
     is_kept: Cell<bool>,
 }
 
-impl<E: Env> Roster<E> {
+impl<E: Env> Seats<E> {
+    pub fn new(service: &Rc<PoolService<E>>, register: &Rc<Register<E>>, roster: &Rc<Roster<E>>) -> Rc<Self> {
+        Rc::new(Self {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            record: RefCell::default(),
+            published: Cell::default(),
+            is_kept: Cell::default(),
+        })
+    }
+
     /// Whether the system has a record of seats.
     pub fn is_seated(&self) -> bool {
-        self.seats.record.borrow().is_some()
+        self.record.borrow().is_some()
     }
 
     /// Whether an engine has a metadata replica, is to get one, or has not given its own up yet.
     pub fn has_seat(&self, rank: u32) -> bool {
-        let record = self.seats.record.borrow();
+        let record = self.record.borrow();
         record.as_ref().map_or(rank < self.founders(), |record| record.contacts.seat(rank).is_some())
     }
 
     /// The engines that are to keep the metadata, in order.
     pub fn wanted_seats(&self) -> Vec<u32> {
-        let record = self.seats.record.borrow();
+        let record = self.record.borrow();
         record.as_ref().map_or_else(|| (0..self.founders()).collect(), |record| record.wanted.clone())
     }
 
@@ -100,7 +114,7 @@ impl<E: Env> Roster<E> {
 
     /// The ranks that have a replica, each with a number by which it is reached.
     pub fn numbered_seats(&self) -> Vec<(u32, u64)> {
-        match &*self.seats.record.borrow() {
+        match &*self.record.borrow() {
             Some(record) => {
                 record.contacts.seats.iter().filter_map(|seat| Some((seat.rank, seat.replica?))).collect()
             }
@@ -120,7 +134,7 @@ impl<E: Env> Roster<E> {
     }
 
     fn is_replica_at(&self, replica: u64, rank: u32) -> bool {
-        match &*self.seats.record.borrow() {
+        match &*self.record.borrow() {
             Some(record) => record.contacts.seat(rank).is_some_and(|seat| seat.replica == Some(replica)),
             None => numbers::place(replica, self.founders()) == u64::from(rank) + 1,
         }
@@ -130,7 +144,7 @@ impl<E: Env> Roster<E> {
     pub fn silent_seats(&self) -> Vec<u32> {
         let Some(session) = &self.service.leadership.session else { return Vec::new() };
         let (silent, now) = (session.silent_voters(SILENCE_MAX), self.service.env.clock().now());
-        let (engines, mut ranks) = (self.engines.borrow(), self.wanted_seats());
+        let (engines, mut ranks) = (self.roster.engines.borrow(), self.wanted_seats());
         ranks.retain(|rank| {
             engines.get(rank).is_some_and(|member| {
                 member.is_in
@@ -174,7 +188,7 @@ impl<E: Env> Roster<E> {
         {
             self.store_seats(record)?;
         } else {
-            self.seats.record.replace(stored);
+            self.record.replace(stored);
         }
         self.publish_seats().await
     }
@@ -191,8 +205,7 @@ impl<E: Env> Roster<E> {
     }
 
     fn seat_record(&self) -> Result<Record, Refusal> {
-        self.seats
-            .record
+        self.record
             .borrow()
             .clone()
             .ok_or_else(|| Refusal::new(Status::TRY_AGAIN, "the system has no seats yet"))
@@ -240,18 +253,16 @@ impl<E: Env> Roster<E> {
         let mut batch = Batch::default();
         batch.put(Table::Main, KEY.to_vec(), encode(&record));
         session.submit(Uuid::nil(), batch)?;
-        self.seats.record.replace(Some(record));
+        self.record.replace(Some(record));
         Ok(())
     }
 
     /// Has the replies of this engine announce the contacts, once they are committed.
     async fn publish_seats(&self) -> Result<(), Refusal> {
         let ((session, system), contacts) = (self.of_several()?, self.seat_record()?.contacts);
-        if self.seats.published.get().0 < contacts.version {
+        if self.published.get().0 < contacts.version {
             session.settled().await?;
-            self.seats
-                .published
-                .update(|before| before.max((contacts.version, self.service.env.clock().now())));
+            self.published.update(|before| before.max((contacts.version, self.service.env.clock().now())));
             system.contacts.learn(contacts);
         }
         Ok(())

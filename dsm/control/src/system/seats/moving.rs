@@ -6,14 +6,14 @@ use daos_dsm::rpc::{contacts::Contact, notices::Finding};
 use daos_xstream::{Class, Clock, Env, Spawn, race};
 
 use super::{
-    Record,
+    Record, Seats,
     plan::{self, Role, Step, View},
 };
 use crate::{
     engines::over_network,
     rdb::group::{MemberChange, Session, canaries::EARLY_RETIREMENT},
     refusal::Refusal,
-    system::membership::{Member, Roster, listed},
+    system::membership::{Member, listed},
 };
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,13 +29,13 @@ fn contact_of(member: &Member) -> Contact {
     Contact { rank: member.join.rank, addresses, replica: None }
 }
 
-impl<E: Env> Roster<E> {
+impl<E: Env> Seats<E> {
     /// Starts the task, if the system has seats.
     pub fn keep_seats(self: &Rc<Self>) {
-        if self.is_seated() && !self.seats.is_kept.replace(true) {
-            let roster = self.clone();
+        if self.is_seated() && !self.is_kept.replace(true) {
+            let seats = self.clone();
             self.service.env.scheduler().spawn(Class::Service, "keep the seats", async move {
-                let _ = race(roster.service.leadership.over(), roster.move_replicas()).await;
+                let _ = race(seats.service.leadership.over(), seats.move_replicas()).await;
             });
         }
     }
@@ -58,7 +58,7 @@ impl<E: Env> Roster<E> {
         let ((session, system), before) = (self.of_several()?, self.seat_record()?);
         // After a crash this engine has to find the members that it adds.
         let is_known =
-            self.seats.published.get().0 == before.contacts.version && system.contacts.unstored().is_none();
+            self.published.get().0 == before.contacts.version && system.contacts.unstored().is_none();
         if session.is_changing() || !is_known {
             return Ok(STEP_INTERVAL);
         }
@@ -85,7 +85,7 @@ impl<E: Env> Roster<E> {
             }
             // Clients of release 0.2.0 call only the engines of their file.
             Step::Done if self.service.leadership.config.rank >= record.contacts.founders => {
-                let (engines, now) = (self.engines.borrow(), self.service.env.clock().now());
+                let (engines, now) = (self.roster.engines.borrow(), self.service.env.clock().now());
                 for seat in self.running_founders(session, &record) {
                     if let Some(member) = engines.get(&seat.rank)
                         && member.is_in
@@ -121,7 +121,7 @@ impl<E: Env> Roster<E> {
             };
             let (replica, stops) = (
                 replica.unwrap_or(0),
-                self.incarnation(rank).is_some_and(|life| self.has_to_stop(rank, life)),
+                self.roster.incarnation(rank).is_some_and(|life| self.roster.has_to_stop(rank, life)),
             );
             View {
                 rank,
@@ -148,7 +148,7 @@ impl<E: Env> Roster<E> {
 
     /// Where an engine is that has joined.
     pub(super) fn contact(&self, rank: u32) -> Option<Contact> {
-        self.engines.borrow().get(&rank).filter(|member| member.is_in).map(contact_of)
+        self.roster.engines.borrow().get(&rank).filter(|member| member.is_in).map(contact_of)
     }
 
     /// Follows changed addresses, and replaces the other engines that are on their way out.
@@ -156,12 +156,12 @@ impl<E: Env> Roster<E> {
         let (storages, mut others) = (self.register.engines()?, std::mem::take(&mut record.contacts.others));
         let stays = |rank: u32| {
             record.contacts.seat(rank).is_none()
-                && !self.wishes.of(rank).is_drained
+                && !self.roster.wishes.of(rank).is_drained
                 && storages.get(&rank).is_some_and(|storage| !storage.is_nil())
         };
         others.retain(|other| stays(other.rank));
         // The newest engines are likely to stay longest.
-        for (rank, member) in self.engines.borrow().iter().rev() {
+        for (rank, member) in self.roster.engines.borrow().iter().rev() {
             if others.len() >= OTHERS {
                 break;
             }

@@ -9,20 +9,20 @@ use daos_dsm::rpc::{
 use daos_xstream::{Address, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{SEATED, plan::Step};
+use super::{SEATED, Seats, plan::Step};
 use crate::{
     rdb::group::{
         canaries::REUSED_NUMBER,
         numbers::{self, PLACES},
     },
     refusal::Refusal,
-    system::membership::{Roster, listed},
+    system::membership::listed,
 };
 
 /// In this time every running engine renews its lease, and stores the contacts of which it hears then.
 const SPREADING: Duration = Duration::from_millis(750);
 
-impl<E: Env> Roster<E> {
+impl<E: Env> Seats<E> {
     /// Begins to move the metadata to these engines, if some are named. The caller settles it.
     pub fn set_replicas(
         self: &Rc<Self>,
@@ -34,7 +34,7 @@ impl<E: Env> Roster<E> {
             self.service.admission.change_system_once(request, || self.want_seats(ranks))?;
             self.keep_seats();
         }
-        let (wanted, (version, since)) = (self.wanted_seats(), self.seats.published.get());
+        let (wanted, (version, since)) = (self.wanted_seats(), self.published.get());
         let record = self.seat_record().ok();
         let step = record.as_ref().map_or(Step::Done, |record| self.next_step(session, record));
         let has_spread = record.is_none_or(|record| {
@@ -43,7 +43,7 @@ impl<E: Env> Roster<E> {
         let away = wanted
             .iter()
             .copied()
-            .find(|rank| step == Step::Wait && self.chronicle.borrow().gone.contains_key(rank));
+            .find(|rank| step == Step::Wait && self.roster.gone.borrow().contains_key(rank));
         Ok(SeatProgress { wanted, away, is_done: step == Step::Done && !session.is_changing() && has_spread })
     }
 
@@ -53,7 +53,7 @@ impl<E: Env> Roster<E> {
         if !matches!(ranks.len(), 1 | 3 | 5) || ranks.windows(2).any(|pair| pair[0] == pair[1]) {
             return invalid("name 1, 3 or 5 different engines: more than half of them have to run");
         }
-        self.check_known(&ranks)?;
+        self.roster.check_known(&ranks)?;
         if !self.service.leadership.has_feature_level(2)? {
             return invalid(
                 "some engines run a release that cannot move its metadata; upgrade all of them first",
@@ -74,7 +74,7 @@ impl<E: Env> Roster<E> {
         };
         for &rank in &ranks {
             match self.contact(rank) {
-                None if self.is_unknown(rank) => {
+                None if self.roster.is_unknown(rank) => {
                     return Err(Refusal::new(
                         Status::TRY_AGAIN,
                         format!("engine {rank} has not reported yet"),
@@ -84,7 +84,7 @@ impl<E: Env> Roster<E> {
                     return invalid(&format!("engine {rank} has not joined; start it, or name another one"));
                 }
                 Some(_) if record.contacts.seat(rank).is_some() => {}
-                Some(_) if self.wishes.of(rank).is_drained => {
+                Some(_) if self.roster.wishes.of(rank).is_drained => {
                     return invalid(&format!(
                         "engine {rank} is drained, and may be switched off; reintegrate it, or name another one"
                     ));
@@ -98,7 +98,7 @@ impl<E: Env> Roster<E> {
         let text = format!("an administrator moves the metadata to the engines {}", listed(&ranks));
         record.wanted = ranks;
         self.store_seats(record)?;
-        self.notify(self.service.leadership.config.rank, "ReplicasSet", &text);
+        self.roster.chronicle.notify(self.service.leadership.config.rank, "ReplicasSet", &text);
         Ok(())
     }
 

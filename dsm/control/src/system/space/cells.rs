@@ -34,7 +34,7 @@ use crate::{
     pool_service::{PoolService, Route},
     refusal::Refusal,
     system::{
-        membership::{Roster, ranks},
+        membership::{Properties, Roster, ranks},
         register::Register,
         several::Links,
     },
@@ -85,6 +85,7 @@ pub struct Cells<E: Env> {
     service: Rc<PoolService<E>>,
     register: Rc<Register<E>>,
     roster: Rc<Roster<E>>,
+    properties: Rc<Properties<E>>,
     /// The newest edition of the list, and that.
     list: RefCell<(Uuid, Vec<CellHolder>)>,
     /// What each engine has counted last, and by which edition.
@@ -103,11 +104,17 @@ pub struct Cells<E: Env> {
 }
 
 impl<E: Env> Cells<E> {
-    pub fn new(service: &Rc<PoolService<E>>, register: &Rc<Register<E>>, roster: &Rc<Roster<E>>) -> Rc<Self> {
+    pub fn new(
+        service: &Rc<PoolService<E>>,
+        register: &Rc<Register<E>>,
+        roster: &Rc<Roster<E>>,
+        properties: &Rc<Properties<E>>,
+    ) -> Rc<Self> {
         Rc::new(Self {
             service: service.clone(),
             register: register.clone(),
             roster: roster.clone(),
+            properties: properties.clone(),
             list: RefCell::default(),
             said: RefCell::default(),
             released: RefCell::default(),
@@ -182,8 +189,8 @@ impl<E: Env> Cells<E> {
     pub fn list_cell_holders(&self) -> Result<(), Refusal> {
         let (now, engines, mut seen) =
             (self.service.env.clock().now(), self.roster.engines.borrow(), self.seen.borrow_mut());
-        let (delay, failing) = (self.roster.repair_delay()?, self.failing_engines());
-        let gone_back = self.roster.lately_gone_back();
+        let (delay, failing) = (self.properties.repair_delay()?, self.failing_engines());
+        let gone_back = self.roster.chronicle.lately_gone_back();
         let holder = |(&rank, &storage): (&u32, &Uuid)| {
             let join = engines.get(&rank).map(|member| &member.join);
             let targets = join.map(|join| join.targets.clone());

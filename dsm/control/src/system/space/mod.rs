@@ -3,7 +3,7 @@
 //! | Part | Job | Uses |
 //! |---|---|---|
 //! | [`Accounts`] | the bytes that pools reserve on each engine | the roster |
-//! | `offers` | follows drives that grow and leave | the roster, the accounts |
+//! | [`Offers`] | follows drives that grow and leave | the roster, the nodes, the accounts |
 //! | [`Cells`] | which engines hold cells, and whether one can be spared | the roster |
 //! | [`WeakData`] | encoded data that survives fewer failures than its pool promises | the roster |
 
@@ -14,5 +14,5 @@ mod weak_data;
 
 pub use accounts::Accounts;
 pub use cells::{Cells, Dependents, HASTY_VERDICT, ask_for_holders};
-pub use offers::LATE_OFFER;
+pub use offers::{LATE_OFFER, Offers};
 pub use weak_data::{WeakData, report_weaknesses};

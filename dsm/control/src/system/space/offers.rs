@@ -5,7 +5,7 @@
 //! * An offer falls before a drive begins to leave, and only if the engine's pools fit. So nobody is promised the room meanwhile.
 //! * A report of another offer may be late. It only has the leader ask, and one question or change is under way for an engine.
 
-use std::rc::Rc;
+use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
 use daos_dsm::rpc::{
     engine::Join,
@@ -15,9 +15,14 @@ use daos_types::show_size;
 use daos_xstream::{Class, Defect, Env, Spawn, race, rpc::Status};
 use uuid::Uuid;
 
+use super::accounts::Accounts;
 use crate::{
+    pool_service::PoolService,
     refusal::Refusal,
-    system::{System, membership::Roster},
+    system::{
+        membership::{Nodes, Roster},
+        register::Register,
+    },
 };
 
 /// Canary: a late report of an engine raises the offer that was lowered.
@@ -25,15 +30,15 @@ pub const LATE_OFFER: Defect = Defect::Named("late-offer");
 
 /// The right to change the offer of one incarnation of an engine.
 struct OfferChange<E: Env> {
-    roster: Rc<Roster<E>>,
+    offers: Rc<Offers<E>>,
     rank: u32,
     life: Option<Uuid>,
 }
 
 impl<E: Env> OfferChange<E> {
-    fn begin(roster: &Rc<Roster<E>>, rank: u32) -> Result<Self, Refusal> {
-        match roster.changing_offers.borrow_mut().insert(rank) {
-            true => Ok(Self { roster: roster.clone(), rank, life: roster.life_of(rank) }),
+    fn begin(offers: &Rc<Offers<E>>, rank: u32) -> Result<Self, Refusal> {
+        match offers.changing.borrow_mut().insert(rank) {
+            true => Ok(Self { offers: offers.clone(), rank, life: offers.roster.life_of(rank) }),
             false => {
                 Err(Refusal::new(Status::TRY_AGAIN, format!("the drives of engine {rank} are being changed")))
             }
@@ -41,19 +46,19 @@ impl<E: Env> OfferChange<E> {
     }
 
     async fn ask(&self, request: NodeRequest) -> Result<u64, Refusal> {
-        match self.roster.ask_node(self.rank, request).await? {
+        match self.offers.nodes.ask_node(self.rank, request).await? {
             NodeReply::Offer(bytes @ 1..) => Ok(bytes),
             _ => Err(Refusal::new(Status::INTERNAL, format!("engine {} has named no offer", self.rank))),
         }
     }
 
     fn set(&self, bytes: u64) -> Result<(), Refusal> {
-        let mut engines = self.roster.engines.borrow_mut();
+        let mut engines = self.offers.roster.engines.borrow_mut();
         let member =
             engines.get_mut(&self.rank).filter(|member| member.is_in && Some(member.join.life) == self.life);
         let member = member
             .ok_or_else(|| Refusal::new(Status::TRY_AGAIN, "the engine has stopped, or started again"))?;
-        self.roster.register.note_offer(self.rank, bytes).map(|()| member.join.bytes = bytes)
+        self.offers.register.note_offer(self.rank, bytes).map(|()| member.join.bytes = bytes)
     }
 
     /// Takes what the engine offers now. If that fails, its next report has it asked again.
@@ -64,11 +69,44 @@ impl<E: Env> OfferChange<E> {
 
 impl<E: Env> Drop for OfferChange<E> {
     fn drop(&mut self) {
-        self.roster.changing_offers.borrow_mut().remove(&self.rank);
+        self.offers.changing.borrow_mut().remove(&self.rank);
     }
 }
 
-impl<E: Env> Roster<E> {
+/// Keeps the offers of engines up to date.
+pub struct Offers<E: Env> {
+    service: Rc<PoolService<E>>,
+    register: Rc<Register<E>>,
+    roster: Rc<Roster<E>>,
+    nodes: Rc<Nodes<E>>,
+    accounts: Rc<Accounts<E>>,
+    /// The engines whose offer is being changed.
+    changing: RefCell<BTreeSet<u32>>,
+}
+
+impl<E: Env> Offers<E> {
+    pub fn new(
+        service: &Rc<PoolService<E>>,
+        register: &Rc<Register<E>>,
+        roster: &Rc<Roster<E>>,
+        nodes: &Rc<Nodes<E>>,
+        accounts: &Rc<Accounts<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            service: service.clone(),
+            register: register.clone(),
+            roster: roster.clone(),
+            nodes: nodes.clone(),
+            accounts: accounts.clone(),
+            changing: RefCell::default(),
+        })
+    }
+
+    /// Whether the offer of some engine is being changed.
+    pub fn is_changing(&self) -> bool {
+        !self.changing.borrow().is_empty()
+    }
+
     /// Whether the offer of an engine can fall within one incarnation.
     pub fn may_offer_less(&self, join: &Join) -> Result<bool, Refusal> {
         Ok(join.drive_faults.is_some()
@@ -76,36 +114,25 @@ impl<E: Env> Roster<E> {
             && !self.service.env.has_defect(LATE_OFFER))
     }
 
-    /// How an administrator gives one engine, or any, more space.
-    pub fn how_to_enlarge(&self, rank: Option<u32>) -> &'static str {
-        let engines = self.engines.borrow();
-        let meant = || engines.values().filter(|member| rank.is_none_or(|rank| rank == member.join.rank));
-        match [true, false]
-            .map(|has_drives| meant().any(|member| member.join.drive_faults.is_some() == has_drives))
-        {
-            [true, false] => "use dmg storage add for a new drive or dmg storage grow for an enlarged one",
-            [false, true] => "raise bdev_size (--size of a development engine)",
-            _ => "use dmg storage add or grow (without drives, raise bdev_size)",
-        }
-    }
-
     pub fn refresh_offer_soon(self: &Rc<Self>, rank: u32) {
-        let roster = self.clone();
+        let offers = self.clone();
         self.service.env.scheduler().spawn(Class::Service, "ask for an offer", async move {
-            if let Ok(change) = OfferChange::begin(&roster, rank) {
-                let _ = race(roster.service.leadership.over(), change.refresh()).await;
+            if let Ok(change) = OfferChange::begin(&offers, rank) {
+                let _ = race(offers.service.leadership.over(), change.refresh()).await;
             }
         });
     }
-}
 
-impl<E: Env> System<E> {
     /// Passes an administrator's request on to an engine, and has the accounts follow.
-    pub async fn node_request(&self, rank: u32, request: NodeRequest) -> Result<NodeReply, Refusal> {
+    pub async fn node_request(
+        self: &Rc<Self>,
+        rank: u32,
+        request: NodeRequest,
+    ) -> Result<NodeReply, Refusal> {
         let NodeRequest::Reshape(reshape @ (Reshape::Grow(_) | Reshape::Remove(_) | Reshape::Keep(_))) =
             request
         else {
-            return self.roster.ask_node(rank, request).await;
+            return self.nodes.ask_node(rank, request).await;
         };
         if !self.service.leadership.has_feature_level(2)? {
             let text = "drives grow and leave from feature level 2 on; upgrade all engines first";
@@ -113,13 +140,13 @@ impl<E: Env> System<E> {
         }
         // The level is agreed on before an engine stores what an older release cannot read.
         self.service.leadership.leads_still().await?;
-        let change = OfferChange::begin(&self.roster, rank)?;
+        let change = OfferChange::begin(self, rank)?;
         if let Reshape::Remove(drive) = reshape {
             let bytes = change.ask(NodeRequest::Reshape(Reshape::CheckRemoval(drive))).await?;
             self.check_pools_fit(rank, bytes)?;
             change.set(bytes)?;
         }
-        let reply = self.roster.ask_node(rank, request).await?;
+        let reply = self.nodes.ask_node(rank, request).await?;
         change.refresh().await;
         Ok(reply)
     }

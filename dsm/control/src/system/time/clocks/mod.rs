@@ -28,6 +28,7 @@ use crate::{
     refusal::Refusal,
     system::{
         membership::{Roster, SECONDS_MAX},
+        seats::Seats,
         several::Links,
     },
     target::{TICK_MS, ahead_for},
@@ -50,6 +51,7 @@ const JUMPS_NAMED: usize = 4;
 pub struct Clocks<E: Env> {
     service: Rc<PoolService<E>>,
     roster: Rc<Roster<E>>,
+    seats: Rc<Seats<E>>,
     /// The epoch at which the record was last stored, or that was tried.
     stored_ms: Cell<u64>,
     is_storing: Cell<bool>,
@@ -57,10 +59,11 @@ pub struct Clocks<E: Env> {
 }
 
 impl<E: Env> Clocks<E> {
-    pub fn new(service: &Rc<PoolService<E>>, roster: &Rc<Roster<E>>) -> Self {
+    pub fn new(service: &Rc<PoolService<E>>, roster: &Rc<Roster<E>>, seats: &Rc<Seats<E>>) -> Self {
         Self {
             service: service.clone(),
             roster: roster.clone(),
+            seats: seats.clone(),
             stored_ms: Cell::new(0),
             is_storing: Cell::new(false),
             stored: Notify::new(),
@@ -105,7 +108,7 @@ impl<E: Env> Clocks<E> {
         let readings = self.readings().await;
         let wall_ms = self.agreed_ms(&readings, known_ms.map(|known| known.saturating_add_signed(offset_ms)));
         // Release 0.2.0 has stored no epoch. Its last event shows that it ran then.
-        let event_ms = self.roster.chronicle.borrow().events.back().map(|event| event.at_ms);
+        let event_ms = self.roster.chronicle.last_event_ms();
         let seen_ms = known_ms.or(event_ms.map(|at_ms| at_ms.min(wall_ms))).unwrap_or(wall_ms);
         let ceiling_ms = seen_ms + if env.has_defect(NO_CEILING) { 0 } else { CEILING_MS };
         let (first_ms, entry) = rules::start(seen_ms, ceiling_ms, offset_ms, wall_ms);
@@ -174,7 +177,7 @@ impl<E: Env> Clocks<E> {
         let readings = self.readings().await;
         let (now_ms, time_ms) = (self.service.time.epoch_ms(), self.service.time.time_of_day_ms());
         let wall_ms = self.agreed_ms(&readings, Some(time_ms));
-        let replicas = self.roster.replica_count().max(1) as usize;
+        let replicas = self.seats.replica_count().max(1) as usize;
         if readings.len() <= replicas / 2 {
             return Vec::new();
         }
@@ -195,7 +198,7 @@ impl<E: Env> Clocks<E> {
         self.service.time.note_break(entry);
         let jump = self.service.time.clock_log.borrow().jumps().next_back();
         if let Some(jump) = jump.filter(|_| entry.is_reported) {
-            self.roster.notify(self.service.leadership.config.rank, "ClockJumped", &describe(jump));
+            self.roster.chronicle.notify(self.service.leadership.config.rank, "ClockJumped", &describe(jump));
         }
     }
 
