@@ -250,7 +250,7 @@ impl<E: Env> System<E> {
         if self.service.leadership.session.is_some() {
             let system = self.clone();
             scheduler.spawn(Class::Service, "keep floors", async move {
-                let _ = race(system.service.leadership.over(), system.steering.keep_floors()).await;
+                let _ = race(system.service.leadership.over(), system.steering.floors.keep_floors()).await;
             });
         }
     }
@@ -270,11 +270,13 @@ impl<E: Env> System<E> {
             false => return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined")),
         }
         let advice = match asked.question {
-            Question::Report(report) => self.steering.hear_primary(report).map(|()| Advice::Granted),
+            Question::Report(report) => self.steering.terms.hear_primary(report).map(|()| Advice::Granted),
             Question::Map { vpool, version } => {
-                self.steering.send_map(vpool, version).await.map(|()| Advice::Granted)
+                self.steering.terms.send_map(vpool, version).await.map(|()| Advice::Granted)
             }
-            Question::Stop => self.steering.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted),
+            Question::Stop => {
+                self.steering.planner.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted)
+            }
             question => self.advise(asked.rank, question).await,
         };
         match advice {

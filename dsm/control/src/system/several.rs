@@ -193,7 +193,7 @@ impl<E: Env> Links<E> {
                 Ok(system) => {
                     desk.set(Some(system.clone()));
                     system.work_in_background();
-                    system.steering.steer_soon();
+                    system.steering.planner.steer_soon();
                     system.seats.keep_seats();
                     let watching = system.clone();
                     self.env.scheduler().spawn(Class::Service, "watch engines", async move {

@@ -17,7 +17,7 @@ impl<E: Env> System<E> {
         use FindingKind as Kind;
         // The kind of a source's faults, that of its warnings, and what it has found.
         let sources = [
-            (Kind::WentBack, Kind::WritesInDoubt, self.steering.findings()),
+            (Kind::WentBack, Kind::WritesInDoubt, self.steering.recovery.findings()),
             (Kind::Disk, Kind::Disk, self.nodes.disk_findings().await),
             (Kind::UnopenedPool, Kind::UnopenedPool, self.unopened_findings()),
             (Kind::UnknownPool, Kind::UnknownPool, self.provisioner.orphans.findings().await?),

@@ -95,7 +95,7 @@ impl<E: Env> System<E> {
             },
         };
         let (taken, copies, cells) =
-            (self.accounts.bytes_taken(), self.steering.copies_by_home(), self.cells.cell_states());
+            (self.accounts.bytes_taken(), self.steering.status.copies_by_home(), self.cells.cell_states());
         let mut storages = (*self.register.engines()?).clone();
         storages
             .extend(self.roster.engines.borrow().iter().map(|(rank, member)| (*rank, member.join.storage)));

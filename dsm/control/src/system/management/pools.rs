@@ -60,12 +60,12 @@ impl<E: Env> System<E> {
             management::POOL_ACCEPT_LOSS => {
                 let request: AcceptLoss = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.steering.accept_loss(&request, ask.request()).await?)
+                answer(&self.steering.recovery.accept_loss(&request, ask.request()).await?)
             }
             management::POOL_REVERT => {
                 let request: AcceptLoss = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.steering.revert(&request, ask.request()).await?)
+                answer(&self.steering.recovery.revert(&request, ask.request()).await?)
             }
             management::CONTAINER_SET_OWNER => {
                 let request: ContainerSetOwner = ask.body()?;

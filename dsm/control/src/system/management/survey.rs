@@ -237,7 +237,11 @@ impl<E: Env> System<E> {
         // The pool may be destroyed meanwhile. The steering would then begin to keep its vpools again.
         let is_served = || self.service.pools.served().contains_key(&pool.uuid);
         while is_served() && (ordinal as usize) < pool.tables.borrow().rows.len() {
-            pool_has.add(&self.steering.vpool_entry(pool, ordinal, None, is_paused), engines, &domains);
+            pool_has.add(
+                &self.steering.status.vpool_entry(pool, ordinal, None, is_paused),
+                engines,
+                &domains,
+            );
             ordinal += 1;
             if ordinal % ROWS_AT_ONCE == 0 {
                 self.service.env.scheduler().yield_now().await;

@@ -28,7 +28,7 @@ impl<E: Env> System<E> {
         let kept = pool.some_targets(ids.iter().copied().filter(|id| !lost.contains(&id.rank)).collect());
         let mut spaces = kept.ask_those_there(Order::PoolSpace { pool: pool.uuid }).await?.into_iter();
         if pool.has_table() {
-            self.steering.steer_now(&pool)?;
+            self.steering.planner.steer_now(&pool)?;
         }
         let is_paused = self.roster.is_paused(&pool.tables.borrow().map);
         let entry = |(id, ordinal): (&TargetId, u32)| {
@@ -40,7 +40,7 @@ impl<E: Env> System<E> {
                 _ => None,
             };
             if pool.has_table() {
-                return self.steering.vpool_entry(&pool, ordinal, bytes, is_paused);
+                return self.steering.status.vpool_entry(&pool, ordinal, bytes, is_paused);
             }
             let primary = self.roster.life_of(id.rank).map(|_| id.rank);
             let state = if primary.is_some() { VpoolState::Healthy } else { VpoolState::Unavailable };

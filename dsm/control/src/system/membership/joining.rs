@@ -255,7 +255,7 @@ impl<E: Env> Membership<E> {
                 self.mark(rank, None)?;
             }
         }
-        self.steering.steer_soon();
+        self.steering.planner.steer_soon();
         taken
     }
 
@@ -338,7 +338,7 @@ impl<E: Env> Membership<E> {
             Status::NO_SPACE,
             Status::READ_ONLY,
         ];
-        let mut opened = self.steering.check_share(pool, rank, there).await;
+        let mut opened = self.steering.floors.check_share(pool, rank, there).await;
         if opened.is_ok() {
             opened = there.tell(Order::PoolOpen { pool: pool.uuid }).await;
         }
@@ -358,8 +358,8 @@ impl<E: Env> Membership<E> {
         let Join { rank, life, targets, .. } = join;
         self.service.reach.learn(*rank, *life, targets.clone());
         let reach = self.service.reach.taking_in(*rank);
-        self.steering.adopt_all(&reach, *rank).await?;
-        self.steering.find_forgotten(&reach, join).await?;
+        self.steering.hosts.adopt_all(&reach, *rank).await?;
+        self.steering.inspector.find_forgotten(&reach, join).await?;
         let is_there = |pool: &Rc<PoolState<E>>| {
             !pool.has_table() && pool.targets().ids.iter().any(|id| id.rank == *rank)
         };

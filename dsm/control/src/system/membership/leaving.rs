@@ -123,7 +123,7 @@ impl<E: Env> Membership<E> {
 
     /// Writes into the maps of the pools where the targets of an engine are, or that they are not there. Tells everybody.
     pub fn mark(&self, rank: u32, join: Option<&Join>) -> Result<(), Refusal> {
-        self.steering.steer_soon();
+        self.steering.planner.steer_soon();
         let pools: Vec<_> =
             self.service.pools.served().values().filter(|pool| !pool.has_table()).cloned().collect();
         let mut changed = Vec::new();

@@ -119,7 +119,7 @@ impl<E: Env> Maintenance<E> {
         let pools: Vec<_> = self.service.pools.served().values().cloned().collect();
         for pool in pools {
             let has_lost = match pool.has_table() {
-                true => self.steering.give_up_replicas(&pool, rank)?,
+                true => self.steering.sets.give_up_replicas(&pool, rank)?,
                 false => pool.tables.borrow().map.targets_of(rank).next().is_some(),
             };
             if has_lost && !pool.has_table() {

@@ -160,7 +160,7 @@ impl<E: Env> Maintenance<E> {
             return in_use(format!("{text}; or destroy that pool"));
         }
         if self.register.engines()?[&rank].is_nil() {
-            self.steering.check_enough_left(&[rank])?;
+            self.steering.views.check_enough_left(&[rank])?;
             return Ok(Stage::Ready);
         }
         let Some(drain) = self.drain_of(rank) else {
@@ -189,7 +189,7 @@ impl<E: Env> Maintenance<E> {
         self.roster.wish(rank, |wish| Wish { is_drained: true, is_unawaited: true, ..wish })?;
         self.register.give_up(rank)?;
         for pool in self.service.pools.with_table() {
-            let has_lost = self.steering.give_up_replicas(&pool, rank)?;
+            let has_lost = self.steering.sets.give_up_replicas(&pool, rank)?;
             debug_assert!(!has_lost, "no vpool needs the engine");
             let removed = Vec::from_iter(
                 pool.tables.borrow().strays.keys().copied().filter(|(_, engine)| *engine == rank),

@@ -134,7 +134,7 @@ impl<E: Env> Maintenance<E> {
         let mut going = ranks.clone();
         if !self.service.env.planted(Bug::ForgottenStop) {
             let is_stopping = |rank: &u32| {
-                self.steering.stopping_for(*rank).is_some()
+                self.steering.hosts.stopping_for(*rank).is_some()
                     || self.roster.incarnation(*rank).is_some_and(|life| self.roster.has_to_stop(*rank, life))
             };
             going.extend(self.register.engines()?.keys().copied().filter(is_stopping));

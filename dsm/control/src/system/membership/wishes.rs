@@ -85,7 +85,7 @@ impl<E: Env> Maintenance<E> {
                 format!("engine {rank} is away; start it first, or drain it too"),
             ));
         }
-        self.steering.check_enough_left(ranks)
+        self.steering.views.check_enough_left(ranks)
     }
 
     /// Names a pool that cannot leave an engine, and says what to do.
@@ -109,7 +109,7 @@ impl<E: Env> Maintenance<E> {
     /// How far an engine is drained.
     pub fn drain_of(&self, rank: u32) -> Option<Drain> {
         let is_drained = self.roster.wishes.of(rank).is_drained || self.register.is_vacated(rank);
-        let drain = is_drained.then(|| self.steering.drain_of_replicas(rank))?;
+        let drain = is_drained.then(|| self.steering.status.drain_of_replicas(rank))?;
         let is_needed = self.accounts.is_reserving(rank) || self.fixed_share(rank).is_some();
         let is_needed = is_needed && !self.service.env.has_defect(EARLY_DRAIN);
         Some(if !is_needed && self.cells.is_released(rank) { drain } else { Drain::UnderWay })

@@ -42,16 +42,16 @@ impl<E: Env> Provisioner<E> {
         self.service.pools.unless_busy(pool.uuid)?;
         self.check_engines_for(pool, level)?;
         if !pool.has_table() {
-            self.steering.policy()?;
+            self.steering.sets.policy()?;
             // A refusal must leave the pool as it is.
             self.vpools_of_level(pool, level)?;
             self.upgrade_pool(pool, 0).await?;
-            self.steering.steer_soon();
+            self.steering.planner.steer_soon();
         }
         self.accounts.unless_growing(pool.uuid)?;
         self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
         let made = async {
-            self.steering.remove_strays(pool).await?;
+            self.steering.strays.remove_strays(pool).await?;
             let each = pool.tables.borrow().vpool_bytes();
             let make = further_share(pool, each).await?;
             self.add_vpools(pool, &self.vpools_of_level(pool, level)?, make).await
@@ -85,7 +85,7 @@ impl<E: Env> Provisioner<E> {
 
     /// As many vpools as a level should have, or as leave the pool its room for a repair. A single one may take of that room.
     fn vpools_of_level(&self, pool: &PoolState<E>, level: u8) -> Result<Vec<NewTarget>, Refusal> {
-        let view = self.steering.view(pool, &self.steering.totals())?;
+        let view = self.steering.views.view(pool, &self.steering.views.totals())?;
         let (mut homes, map) = (self.roster.own_engines(pool), pool.tables.borrow().map.clone());
         homes.retain(|rank| self.roster.life_of(*rank).is_some());
         homes.sort_by_key(|rank| Reverse(view.engines[rank].free_bytes.unwrap_or(u64::MAX)));

@@ -136,7 +136,7 @@ impl<E: Env> Provisioner<E> {
             let mut floor = pool.floor(0);
             floor.pool.first_term = rows[0].replicas[0].number;
             pool.store_table(layout.record, rows, layout.map.clone())?;
-            if self.steering.keeps_floors() {
+            if self.steering.floors.keeps_floors() {
                 pool.apply(
                     &Command::Rows { rows: Vec::new(), floors: vec![(0, floor)], map: None },
                     &self.service.leadership.config.limits,
@@ -154,7 +154,7 @@ impl<E: Env> Provisioner<E> {
         }
         self.service.pools.busy.borrow_mut().remove(&request.uuid);
         let pool = made?;
-        self.steering.steer_soon();
+        self.steering.planner.steer_soon();
         self.orphans.announce(pool.uuid, xstreams.ranks()).await;
         self.until_served(&pool).await;
         Ok(entry(&pool))
@@ -167,7 +167,7 @@ impl<E: Env> Provisioner<E> {
         redundancy: Redundancy,
         targets: &[NewTarget],
     ) -> Result<Layout, Refusal> {
-        self.steering.policy()?;
+        self.steering.sets.policy()?;
         let engines = targets.chunk_by(|one, other| one.id.rank == other.id.rank);
         let fewest_targets = engines.clone().map(<[_]>::len).min().unwrap_or(1);
         let usual = vpools_per_engine(engines.count()).div_ceil(fewest_targets) as u8;
@@ -192,7 +192,8 @@ impl<E: Env> Provisioner<E> {
     }
 
     fn layout_with(&self, map: PoolMap, record: TableRecord, size: PoolSize) -> Result<Layout, Refusal> {
-        let mut view = self.steering.view_of(&map, record, Vec::new(), &self.steering.totals())?;
+        let mut view =
+            self.steering.views.view_of(&map, record, Vec::new(), &self.steering.views.totals())?;
         // The planner adds the replicas for which there are no engines yet.
         let running =
             view.engines.values().filter(|engine| engine.life().is_some() && !engine.is_drained).count();
@@ -229,7 +230,7 @@ impl<E: Env> Provisioner<E> {
 
     /// Refuses a redundancy that was asked for by name, and that these targets cannot give.
     pub fn check_named(&self, named: Redundancy, targets: &[NewTarget]) -> Result<(), Refusal> {
-        self.steering.policy()?;
+        self.steering.sets.policy()?;
         match named.rd_fac <= self.roster.usual_rd_fac(targets) {
             true => Ok(()),
             false => check_rd_fac(named.rd_fac, targets.iter().filter(|target| target.id.index == 0).count()),
@@ -243,7 +244,8 @@ impl<E: Env> Provisioner<E> {
             let Layout { map, rows, .. } = self
                 .layout_with(PoolMap::new(Uuid::nil(), targets).ok()?, record, PoolSize::Bytes(0))
                 .ok()?;
-            let view = self.steering.view_of(&map, record, Vec::new(), &self.steering.totals()).ok()?;
+            let view =
+                self.steering.views.view_of(&map, record, Vec::new(), &self.steering.views.totals()).ok()?;
             Some(largest_vpool(&view, &rows, false)?.0.saturating_mul(rows.len() as u64))
         };
         largest().unwrap_or(0)
@@ -284,7 +286,7 @@ impl<E: Env> Provisioner<E> {
             revision: 0,
             replicas: places.into_iter().map(replica).collect(),
         };
-        Ok(self.steering.policy()?.place(view).map(|all| all.into_iter().map(row).collect()))
+        Ok(self.steering.sets.policy()?.place(view).map(|all| all.into_iter().map(row).collect()))
     }
 
     /// Makes the last vpools of a map, where these rows say.
@@ -292,8 +294,10 @@ impl<E: Env> Provisioner<E> {
         let make_one = async |(ordinal, row): (usize, &Row)| {
             let host = self
                 .steering
+                .hosts
                 .host_of(VpoolName { pool: map.pool(), ordinal: ordinal as u32 }, &row.replicas[0]);
-            let opening = self.steering.opening(map.targets()[ordinal].id, row, &row.replicas[0], rd_fac);
+            let opening =
+                self.steering.hosts.opening(map.targets()[ordinal].id, row, &row.replicas[0], rd_fac);
             let has_all = opening.sessions.len() + 1 == row.replicas.len();
             let opening = Opening { make: Some(Box::new(make.clone())), ..opening };
             let failed = || Refusal::new(Status::TRY_AGAIN, "an engine has failed while a vpool was made");
@@ -318,7 +322,7 @@ impl<E: Env> Provisioner<E> {
 
     /// Gives new vpools a moment to open. Calls would wait for them anyway.
     async fn until_served(&self, pool: &PoolState<E>) {
-        self.steering.steer_soon();
+        self.steering.planner.steer_soon();
         let (clock, ids) = (self.service.env.clock(), pool.targets().ids);
         let deadline = clock.now() + SERVED_MAX;
         let is_opening = |id: &TargetId| matches!(pool.routes.of(*id), Route::Changing | Route::Starting);
@@ -334,7 +338,7 @@ impl<E: Env> Provisioner<E> {
         targets: &[NewTarget],
         make: Order,
     ) -> Result<(), Refusal> {
-        self.steering.remove_strays(pool).await?;
+        self.steering.strays.remove_strays(pool).await?;
         let record = pool.tables.borrow().redundancy.expect("the pool has a table");
         self.add_vpools(pool, &vpools_of(targets, record.vpools_per_target), make).await
     }
@@ -346,12 +350,12 @@ impl<E: Env> Provisioner<E> {
         new: &[NewTarget],
     ) -> Result<(View, Option<Vec<Row>>), Refusal> {
         let record = pool.tables.borrow().redundancy.unwrap_or(super::upgrade::FIRST_TABLE);
-        let (map, totals) = (extended(pool, new)?, self.steering.totals());
-        let View { rows, hints, rd_fac, replica_bytes, .. } = self.steering.view(pool, &totals)?;
+        let (map, totals) = (extended(pool, new)?, self.steering.views.totals());
+        let View { rows, hints, rd_fac, replica_bytes, .. } = self.steering.views.view(pool, &totals)?;
         let view = View {
             hints,
             replica_bytes,
-            ..self.steering.view_of(&map, TableRecord { rd_fac, ..record }, rows, &totals)?
+            ..self.steering.views.view_of(&map, TableRecord { rd_fac, ..record }, rows, &totals)?
         };
         Ok((view.clone(), self.place(view)?))
     }
@@ -375,7 +379,7 @@ impl<E: Env> Provisioner<E> {
         };
         let storages = self.register.engines()?;
         self.number(&mut rows);
-        self.steering.note_strays(pool, &mut rows).await?;
+        self.steering.strays.note_strays(pool, &mut rows).await?;
         self.register.note_targets(&map).await?;
         self.make_vpools(&map, &rows, rd_fac, make).await?;
         if replica_counts(&rows)
@@ -385,7 +389,7 @@ impl<E: Env> Provisioner<E> {
             return Err(Refusal::new(Status::TRY_AGAIN, "the storage of an engine was given up meanwhile"));
         }
         let bytes = pool.tables.borrow().record.bytes + replica_bytes * new.len() as u64;
-        self.steering.take_strays_in(pool, &mut rows);
+        self.steering.strays.take_strays_in(pool, &mut rows);
         let first = pool.tables.borrow().rows.len() as u32;
         pool.apply(
             &Command::Grow { map: extended(pool, new)?, bytes, rows },
@@ -393,10 +397,10 @@ impl<E: Env> Provisioner<E> {
         )?;
         // Their first terms have lost nothing. Else a user who asks for a level would interrupt the epochs of all others.
         for ordinal in (first..).take(new.len()) {
-            self.steering.progress(VpoolName { pool: pool.uuid, ordinal }).has_closed_cleanly = true;
+            self.steering.tracker.note_clean_close(VpoolName { pool: pool.uuid, ordinal });
         }
         self.until_served(pool).await;
-        if let Err(refusal) = self.steering.tell_map_to_primaries(pool).await {
+        if let Err(refusal) = self.steering.terms.tell_map_to_primaries(pool).await {
             tracing::info!(pool = %pool.uuid, error = refusal.message, "not every vpool knows yet that its pool has grown");
         }
         pool.rdb.settled().await

@@ -23,17 +23,17 @@ impl<E: Env> Provisioner<E> {
         let pool = self.service.pools.named(&request.pool)?;
         if let Some(PoolProperty::RdFac(rd_fac)) = request.change {
             if !pool.has_table() {
-                self.steering.policy()?;
+                self.steering.sets.policy()?;
                 check_rd_fac(rd_fac, self.service.reach.engine_count.get())?;
                 // A refusal must leave the pool as it is.
                 self.check_room_for(&pool, rd_fac)?;
                 self.upgrade_pool(&pool, 0).await?;
-                self.steering.steer_soon();
+                self.steering.planner.steer_soon();
             }
             self.service
                 .admission
                 .change_system_once(number, || self.set_rd_fac(&pool, rd_fac, request.force))?;
-            self.steering.steer_soon();
+            self.steering.planner.steer_soon();
         }
         let tables = pool.tables.borrow();
         let mut properties = PoolProperties::default();
@@ -48,7 +48,7 @@ impl<E: Env> Provisioner<E> {
     fn check_room_for(&self, pool: &PoolState<E>, rd_fac: u8) -> Result<(), Refusal> {
         let before = pool.rd_fac();
         if rd_fac > before {
-            let view = self.steering.view_with(pool, rd_fac, &self.steering.totals())?;
+            let view = self.steering.views.view_with(pool, rd_fac, &self.steering.views.totals())?;
             let staying = view.engines.values().filter(|engine| !engine.is_drained);
             check_rd_fac(rd_fac, staying.clone().count())?;
             let fitting = |bytes: Option<u64>| bytes.map_or(u64::MAX, |bytes| bytes / view.replica_bytes);

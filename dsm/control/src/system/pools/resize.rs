@@ -115,7 +115,7 @@ impl<E: Env> Provisioner<E> {
     /// `with_reserve`: a pool that has a table keeps room for its repair.
     fn headroom(&self, pool: &PoolState<E>, with_reserve: bool) -> Result<Option<Headroom>, Refusal> {
         if pool.has_table() {
-            let room = self.steering.vpool_headroom(pool, with_reserve)?;
+            let room = self.steering.views.vpool_headroom(pool, with_reserve)?;
             return Ok(room.map(|(bytes_per_target, engine)| Headroom { bytes_per_target, engine }));
         }
         let mut shares = BTreeMap::<u32, u64>::new();

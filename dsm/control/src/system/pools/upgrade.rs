@@ -83,7 +83,7 @@ impl<E: Env> Provisioner<E> {
             self.give_table(pool, &|_| None, rd_fac)?;
             // Each share was closed with all its writes on media. So a user who asks for a level interrupts the epochs of nobody.
             for ordinal in (0..).take(pool.tables.borrow().rows.len()) {
-                self.steering.progress(VpoolName { pool: pool.uuid, ordinal }).has_closed_cleanly = true;
+                self.steering.tracker.note_clean_close(VpoolName { pool: pool.uuid, ordinal });
             }
             Ok(())
         };
@@ -99,7 +99,7 @@ impl<E: Env> Provisioner<E> {
     /// whole engine out.
     pub async fn upgrade_pools_on_drives(&self, due: &mut Time) {
         let clock = self.service.env.clock();
-        if clock.now() < *due || self.steering.policy().is_err() {
+        if clock.now() < *due || self.steering.sets.policy().is_err() {
             return;
         }
         let has_drives = |rank: &u32| self.roster.engines.borrow()[rank].join.drive_faults.is_some();
@@ -116,7 +116,7 @@ impl<E: Env> Provisioner<E> {
                     tracing::warn!(pool = %uuid, error = refusal.message, "a pool on drives has not got its table; that is tried again");
                     *due = clock.now() + UPGRADE_PAUSE;
                 }
-                self.steering.steer_soon();
+                self.steering.planner.steer_soon();
             }
         }
     }

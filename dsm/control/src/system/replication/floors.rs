@@ -1,6 +1,11 @@
 //! Keeps the [floors](crate::floor) of all vpools up to date, also in pools without a table. No write waits for that.
 
-use std::{rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_dsm::{
     pool_map::TargetId,
@@ -10,14 +15,15 @@ use daos_dsm::{
         target::{Answer, Order},
     },
 };
-use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
+use daos_xstream::{Class, Clock, Env, Spawn, join_all, race, rpc::Status, timeout};
+use uuid::Uuid;
 
-use super::{Steering, inspection::BELIEVED_ROW};
+use super::inspection::BELIEVED_ROW;
 use crate::{
     floor::Floor,
-    pool_service::{Host, Route, Targets, command::Command, state::PoolState},
+    pool_service::{Host, PoolService, Route, Targets, command::Command, state::PoolState},
     refusal::Refusal,
-    system::ENGINES_AT_ONCE,
+    system::{ENGINES_AT_ONCE, membership::Roster},
 };
 
 /// The rest between two rounds over all vpools, and that for each vpool within a round.
@@ -25,8 +31,29 @@ const ROUND_REST: Duration = Duration::from_secs(5);
 const VPOOL_REST: Duration = Duration::from_millis(5);
 /// A vpool that takes longer is asked in the next round.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How often the order to scrub is repeated, and how soon, while its vpool has no primary.
+const SCRUB_ORDERS: (u32, Duration) = (30, Duration::from_secs(2));
 
-impl<E: Env> Steering<E> {
+/// Raises floors, and finds disks that have gone back below them.
+pub struct Floors<E: Env> {
+    service: Rc<PoolService<E>>,
+    roster: Rc<Roster<E>>,
+    /// The system has the feature level for floors.
+    has_floors: Cell<bool>,
+    /// The ordinals that have gone back in pools without a table, by pool and engine.
+    shares_behind: RefCell<BTreeMap<(Uuid, u32), Vec<u32>>>,
+}
+
+impl<E: Env> Floors<E> {
+    pub(super) fn new(service: &Rc<PoolService<E>>, roster: &Rc<Roster<E>>) -> Rc<Self> {
+        Rc::new(Self {
+            service: service.clone(),
+            roster: roster.clone(),
+            has_floors: Cell::default(),
+            shares_behind: RefCell::default(),
+        })
+    }
+
     /// A lone engine keeps none: its metadata goes back with its vpools.
     pub fn keeps_floors(&self) -> bool {
         if !self.has_floors.get() && self.service.leadership.session.is_some() {
@@ -177,5 +204,51 @@ impl<E: Env> Steering<E> {
             self.report_going_back(pool, rank);
         }
         Err(Refusal::new(Status::NOT_PERMITTED, text))
+    }
+
+    /// Names an engine that has lost acknowledged writes. Its cells may be old as well, which only a scrub finds.
+    pub(super) fn report_going_back(&self, pool: &PoolState<E>, engine: u32) {
+        let text = format!(
+            "engine {engine} lacks writes to pool {} that it had acknowledged; unless its disk was restored on purpose, check that the drive honours flushes",
+            pool.name()
+        );
+        if !self.roster.chronicle.notify(engine, "WentBack", &text) {
+            return;
+        }
+        for pool in self.service.pools.with_table() {
+            let service = self.service.clone();
+            self.service.env.scheduler().spawn(Class::Service, "order a scrub", async move {
+                let orders = pool.targets().ids.into_iter().map(|id| order_scrub(&service.env, &pool, id));
+                let _ = race(service.leadership.over(), join_all(orders)).await;
+            });
+        }
+    }
+
+    /// The engines whose share of a pool without a table has gone back, with the ordinals.
+    pub(super) fn shares_gone_back(&self, pool: &PoolState<E>) -> Vec<(u32, Vec<u32>)> {
+        let all = self.shares_behind.borrow();
+        let own = all
+            .range((pool.uuid, 0)..=(pool.uuid, u32::MAX))
+            .map(|((_, rank), behind)| (*rank, behind.clone()));
+        own.filter(|(rank, _)| !pool.tables.borrow().lost.contains(rank)).collect()
+    }
+
+    /// An administrator has accepted what the share of an engine lacks.
+    pub(super) fn forget_share(&self, pool: Uuid, rank: u32) {
+        self.shares_behind.borrow_mut().remove(&(pool, rank));
+    }
+
+    pub(super) fn forget(&self, pool: Uuid) {
+        self.shares_behind.borrow_mut().retain(|(other, _), _| *other != pool);
+    }
+}
+
+/// Has one vpool scrubbed. Each order that arrives begins a new pass, so only a failed one is repeated.
+async fn order_scrub<E: Env>(env: &E, pool: &PoolState<E>, id: TargetId) {
+    for _ in 0..SCRUB_ORDERS.0 {
+        env.clock().sleep_until(env.clock().now() + SCRUB_ORDERS.1).await;
+        if pool.some_targets(vec![id]).tell(Order::Scrub { pool: pool.uuid }).await.is_ok() {
+            break;
+        }
     }
 }

@@ -13,19 +13,25 @@ use daos_dsm::{
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use super::{Steering, inspection::REVISION_MARGIN, losses::fork_text, terms::row_of};
+use super::{
+    inspection::{Inspector, REVISION_MARGIN},
+    losses::fork_text,
+    sets::row_of,
+};
 use crate::{
     pool_service::{Reach, command::Command, state::PoolState},
     refusal::Refusal,
     table::{Replica, Row, State},
 };
 
-impl<E: Env> Steering<E> {
+impl<E: Env> Inspector<E> {
     /// Compares the replicas of an engine with the tables. A new leader does not ask an incarnation that the tables know.
     pub async fn find_forgotten(&self, reach: &Reach<E>, join: &Join) -> Result<(), Refusal> {
         let (pools, rank) = (self.service.pools.with_table(), join.rank);
         let knows_it = |row: &Row| row.on(rank).is_some_and(|replica| replica.life == join.life);
-        if !self.keeps_floors() || pools.iter().any(|pool| pool.tables.borrow().rows.iter().any(knows_it)) {
+        if !self.floors.keeps_floors()
+            || pools.iter().any(|pool| pool.tables.borrow().rows.iter().any(knows_it))
+        {
             return Ok(());
         }
         for pool in pools {

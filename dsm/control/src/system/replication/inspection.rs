@@ -12,11 +12,17 @@ use daos_dsm::rpc::{
 use daos_xstream::{Clock, Defect, Env, Time, rpc::Status};
 use uuid::Uuid;
 
-use super::{Progress, Steering, terms::row_of};
+use super::{
+    floors::Floors,
+    hosts::Hosts,
+    sets::row_of,
+    tracker::{Progress, Tracker},
+};
 use crate::{
     floor::{Floor, Heard, PATIENCE},
-    pool_service::{Host, command::Command, state::PoolState},
+    pool_service::{Host, PoolService, command::Command, state::PoolState},
     refusal::Refusal,
+    system::membership::{Properties, Roster},
     table::{Event, Presence, Replica, Row, State},
 };
 
@@ -41,22 +47,29 @@ pub(super) struct Inspection {
     is_reported: bool,
 }
 
-impl<E: Env> Steering<E> {
-    fn has_run(&self, replica: &Replica) -> bool {
-        self.roster.life_of(replica.engine) == Some(replica.life)
-    }
+/// Finds out which replicas can be trusted.
+pub struct Inspector<E: Env> {
+    pub(super) service: Rc<PoolService<E>>,
+    pub(super) roster: Rc<Roster<E>>,
+    pub(super) properties: Rc<Properties<E>>,
+    pub(super) hosts: Rc<Hosts<E>>,
+    pub(super) tracker: Rc<Tracker<E>>,
+    pub(super) floors: Rc<Floors<E>>,
+}
 
+impl<E: Env> Inspector<E> {
     /// The complete replicas that need not be asked, if one of them can serve.
     fn trusted(&self, row: &Row, floor: &Floor) -> Option<BTreeSet<u32>> {
         let complete = row.replicas.iter().filter(|replica| replica.state.is_complete());
-        let running = complete.clone().filter(|replica| self.has_run(replica) && !floor.is_in_doubt());
-        let can_serve =
-            |replica: &Replica| replica.state == State::Former && self.stopping_for(replica.engine).is_none();
+        let running = complete.clone().filter(|replica| self.hosts.has_run(replica) && !floor.is_in_doubt());
+        let can_serve = |replica: &Replica| {
+            replica.state == State::Former && self.hosts.stopping_for(replica.engine).is_none()
+        };
         if running.clone().any(can_serve) && !self.service.env.has_defect(BELIEVED_ROW) {
             return Some(running.map(|replica| replica.engine).collect());
         }
         let is_new = floor.is_blank() && complete.clone().any(|replica| replica.life.is_nil());
-        (is_new || running.count() == complete.clone().count() || !self.keeps_floors())
+        (is_new || running.count() == complete.clone().count() || !self.floors.keeps_floors())
             .then(|| complete.map(|replica| replica.engine).collect())
     }
 
@@ -64,7 +77,7 @@ impl<E: Env> Steering<E> {
     pub(super) fn heard(&self, progress: &Progress, replica: &Replica) -> Heard {
         let Some(life) = self.roster.life_of(replica.engine) else {
             let presence =
-                self.properties.repair_delay().and_then(|delay| self.presence(replica.engine, delay));
+                self.properties.repair_delay().and_then(|delay| self.hosts.presence(replica.engine, delay));
             return if matches!(presence, Ok(Presence::Gone)) { Heard::Nothing } else { Heard::Awaited };
         };
         let answer = progress.inspections.get(&replica.engine).filter(|answer| answer.life == life);
@@ -76,7 +89,7 @@ impl<E: Env> Steering<E> {
         let is_open = row.primary().is_none() && self.trusted(row, floor).is_none();
         row.replicas.iter().filter(move |replica| {
             is_open && !matches!(replica.state, State::Empty | State::Leaving)
-                || floor.wants_to_hear(replica.engine, !self.has_run(replica))
+                || floor.wants_to_hear(replica.engine, !self.hosts.has_run(replica))
         })
     }
 
@@ -114,7 +127,8 @@ impl<E: Env> Steering<E> {
         let mut held: BTreeSet<u32> =
             pending.map(|(replica, _)| replica.engine).chain(floor.forks()).collect();
         // It may be dropped in this round, and is asked in the next.
-        let has_restarted = |replica: &&Replica| replica.state == State::InSync && !self.has_run(replica);
+        let has_restarted =
+            |replica: &&Replica| replica.state == State::InSync && !self.hosts.has_run(replica);
         held.extend(row.replicas.iter().filter(has_restarted).map(|replica| replica.engine));
         if row.primary().is_none() {
             let waited = progress.asking_since.map(|since| self.service.env.clock().now().since(since));
@@ -129,7 +143,8 @@ impl<E: Env> Steering<E> {
 
     /// Whether a vpool without a primary is about to get one.
     pub(super) fn is_deciding(&self, pool: &PoolState<E>, vpool: VpoolName) -> bool {
-        let (row, floor, progress) = (row_of(pool, vpool), pool.floor(vpool.ordinal), self.progress(vpool));
+        let (row, floor, progress) =
+            (row_of(pool, vpool), pool.floor(vpool.ordinal), self.tracker.progress(vpool));
         let may_serve = |replica: &Replica| match self.heard(&progress, replica) {
             Heard::Mark(mark, _) => !floor.is_above(mark),
             heard => heard == Heard::Pending,
@@ -146,7 +161,7 @@ impl<E: Env> Steering<E> {
         }
         let id = pool.tables.borrow().map.targets()[vpool.ordinal as usize].id;
         pool.rdb.settled().await?;
-        self.adopt(&self.service.reach, pool, vpool.ordinal, replica).await?;
+        self.hosts.adopt(&self.service.reach, pool, vpool.ordinal, replica).await?;
         // This ends all sessions so far, and not a removal that is due.
         let term = if replica.state == State::Leaving { replica.number } else { before.revision };
         let order = HostOrder::Inspect { id, life: replica.life };
@@ -170,7 +185,7 @@ impl<E: Env> Steering<E> {
             Some((mark, has_run)) => Heard::Mark(self.take_mark(pool, vpool, engine, mark)?, has_run),
             None => Heard::Nothing,
         };
-        let (at, mut progress) = (self.service.env.clock().now(), self.progress(vpool));
+        let (at, mut progress) = (self.service.env.clock().now(), self.tracker.progress(vpool));
         let (floor, earlier) = (pool.floor(vpool.ordinal), progress.inspections.get(&engine));
         let since = earlier.filter(|earlier| earlier.life == life).map_or(at, |earlier| earlier.since);
         let is_given_up = heard == Heard::Nothing && row.primary().is_some() && at.since(since) >= PATIENCE;
@@ -193,7 +208,7 @@ impl<E: Env> Steering<E> {
                 .is_some_and(|(replica, mark)| floor.has_gone_back(replica, mark))
             {
                 answer.is_reported = true;
-                self.report_going_back(pool, *engine);
+                self.floors.report_going_back(pool, *engine);
             }
         }
         Ok(())
@@ -230,7 +245,7 @@ impl<E: Env> Steering<E> {
 
     /// Has the floor of a vpool, and the answers about its replicas, follow a change of its row.
     pub fn follow(&self, vpool: VpoolName, floor: &mut Floor, rows: (&Row, &Row), event: &Event) {
-        let (mut progress, mut mark) = (self.progress(vpool), None);
+        let (mut progress, mut mark) = (self.tracker.progress(vpool), None);
         match *event {
             Event::Appoint { engine, .. } => {
                 progress.present = rows
@@ -244,7 +259,7 @@ impl<E: Env> Steering<E> {
                 mark = rows.0.on(engine).and_then(mark_of).filter(|_| !is_trusted);
                 let is_alike = |replica: &&Replica| match mark {
                     Some(mark) => mark_of(replica) == Some(mark) && !floor.is_in_doubt(),
-                    None => self.has_run(replica) || replica.life.is_nil(),
+                    None => self.hosts.has_run(replica) || replica.life.is_nil(),
                 };
                 let alike = rows.0.replicas.iter().filter(is_alike);
                 progress.alike = alike.filter_map(|replica| self.roster.life_of(replica.engine)).collect();
@@ -265,7 +280,7 @@ impl<E: Env> Steering<E> {
             Event::Sync { engine, .. } => drop(progress.inspections.remove(&engine)),
             _ => {}
         }
-        if self.keeps_floors() {
+        if self.floors.keeps_floors() {
             floor.follow(rows, event, mark);
         }
     }

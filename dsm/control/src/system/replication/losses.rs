@@ -1,23 +1,25 @@
 //! Vpools that have gone back or have forked: what administrators are told, and `dmg pool accept-loss`.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, rc::Rc};
 
-use daos_dsm::{
-    pool_map::TargetId,
-    rpc::{hosting::VpoolName, marks::AcceptLoss, notices::Finding, target::Order},
+use daos_dsm::rpc::{hosting::VpoolName, marks::AcceptLoss, notices::Finding};
+use daos_xstream::{Env, rpc::Status, sync::Semaphore};
+
+use super::{
+    floors::Floors,
+    hosts::Hosts,
+    inspection::Inspector,
+    sets::{ReplicaSets, row_of},
+    terms::Terms,
+    tracker::Tracker,
 };
-use daos_xstream::{Class, Clock, Env, Spawn, join_all, race, rpc::Status};
-
-use super::{Steering, terms::row_of};
 use crate::{
     floor::Heard,
-    pool_service::state::PoolState,
+    pool_service::{PoolService, state::PoolState},
     refusal::Refusal,
+    system::membership::Roster,
     table::{Event, Replica, State},
 };
-
-/// How often the order to scrub is repeated, and how soon, while its vpool has no primary.
-const SCRUB_ORDERS: (u32, Duration) = (30, Duration::from_secs(2));
 
 fn list(ranks: &BTreeSet<u32>) -> String {
     ranks.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
@@ -51,40 +53,27 @@ pub(super) fn fork_text(pool: &str, engine: u32) -> String {
     )
 }
 
-/// Has one vpool scrubbed. Each order that arrives begins a new pass, so only a failed one is repeated.
-async fn order_scrub<E: Env>(env: &E, pool: &PoolState<E>, id: TargetId) {
-    for _ in 0..SCRUB_ORDERS.0 {
-        env.clock().sleep_until(env.clock().now() + SCRUB_ORDERS.1).await;
-        if pool.some_targets(vec![id]).tell(Order::Scrub { pool: pool.uuid }).await.is_ok() {
-            break;
-        }
-    }
+/// Has vpools go on after a loss, if an administrator says so.
+pub struct Recovery<E: Env> {
+    pub(super) service: Rc<PoolService<E>>,
+    pub(super) roster: Rc<Roster<E>>,
+    pub(super) hosts: Rc<Hosts<E>>,
+    pub(super) tracker: Rc<Tracker<E>>,
+    pub(super) floors: Rc<Floors<E>>,
+    pub(super) inspector: Rc<Inspector<E>>,
+    pub(super) sets: Rc<ReplicaSets<E>>,
+    pub(super) terms: Rc<Terms<E>>,
+    /// Held by a request to revert a pool. Its repetition waits for the outcome.
+    pub(super) reverting: Rc<Semaphore>,
 }
 
-impl<E: Env> Steering<E> {
-    /// Names an engine that has lost acknowledged writes. Its cells may be old as well, which only a scrub finds.
-    pub(super) fn report_going_back(&self, pool: &PoolState<E>, engine: u32) {
-        let text = format!(
-            "engine {engine} lacks writes to pool {} that it had acknowledged; unless its disk was restored on purpose, check that the drive honours flushes",
-            pool.name()
-        );
-        if !self.roster.chronicle.notify(engine, "WentBack", &text) {
-            return;
-        }
-        for pool in self.service.pools.with_table() {
-            let service = self.service.clone();
-            self.service.env.scheduler().spawn(Class::Service, "order a scrub", async move {
-                let orders = pool.targets().ids.into_iter().map(|id| order_scrub(&service.env, &pool, id));
-                let _ = race(service.leadership.over(), join_all(orders)).await;
-            });
-        }
-    }
-
+impl<E: Env> Recovery<E> {
     /// The replicas of a vpool that has no primary because those that run have gone back.
     fn if_gone_back(&self, pool: &PoolState<E>, vpool: VpoolName) -> Option<Vec<(Replica, Heard)>> {
         let row = Some(row_of(pool, vpool)).filter(|row| row.primary().is_none())?;
-        let (floor, progress) = (pool.floor(vpool.ordinal), self.progress(vpool));
-        let heard: Vec<_> = row.kept().map(|replica| (*replica, self.heard(&progress, replica))).collect();
+        let (floor, progress) = (pool.floor(vpool.ordinal), self.tracker.progress(vpool));
+        let heard: Vec<_> =
+            row.kept().map(|replica| (*replica, self.inspector.heard(&progress, replica))).collect();
         let is_behind = |(replica, heard): &(Replica, Heard)| {
             replica.state.is_complete() && heard.mark().is_some_and(|mark| floor.is_above(mark))
         };
@@ -96,19 +85,10 @@ impl<E: Env> Steering<E> {
         (heard.iter().any(is_behind) && !heard.iter().any(may_serve)).then_some(heard)
     }
 
-    /// The engines whose share of a pool without a table has gone back, with the ordinals.
-    fn shares_gone_back(&self, pool: &PoolState<E>) -> Vec<(u32, Vec<u32>)> {
-        let all = self.shares_behind.borrow();
-        let own = all
-            .range((pool.uuid, 0)..=(pool.uuid, u32::MAX))
-            .map(|((_, rank), behind)| (*rank, behind.clone()));
-        own.filter(|(rank, _)| !pool.tables.borrow().lost.contains(rank)).collect()
-    }
-
     /// What `dmg system check` says of all that.
     pub fn findings(&self) -> Vec<Finding> {
         let mut all = Vec::new();
-        for pool in self.pools_with_floors() {
+        for pool in self.floors.pools_with_floors() {
             let (name, rows) = (pool.name(), pool.tables.borrow().rows.len() as u32);
             let (mut count, mut behind, mut others) = (0, BTreeSet::new(), BTreeSet::new());
             for heard in (0..rows)
@@ -119,7 +99,7 @@ impl<E: Env> Steering<E> {
                     if heard.mark().is_some() { &mut behind } else { &mut others }.insert(replica.engine);
                 }
             }
-            for (rank, ordinals) in self.shares_gone_back(&pool) {
+            for (rank, ordinals) in self.floors.shares_gone_back(&pool) {
                 count += ordinals.len();
                 behind.insert(rank);
             }
@@ -166,14 +146,14 @@ impl<E: Env> Steering<E> {
             count +=
                 u32::from(self.accept_loss_of(&pool, VpoolName { pool: pool.uuid, ordinal }, keep).await?);
         }
-        for (rank, ordinals) in self.shares_gone_back(&pool) {
+        for (rank, ordinals) in self.floors.shares_gone_back(&pool) {
             if keep.is_none_or(|keep| keep == rank) {
                 let mut floors: Vec<_> =
                     ordinals.iter().map(|ordinal| (*ordinal, pool.floor(*ordinal))).collect();
                 floors.iter_mut().for_each(|(_, floor)| floor.lower());
                 self.service.epochs.renew_snapshot_identities(&pool)?;
-                self.store_floors(&pool, floors)?;
-                self.shares_behind.borrow_mut().remove(&(pool.uuid, rank));
+                self.floors.store_floors(&pool, floors)?;
+                self.floors.forget_share(pool.uuid, rank);
                 count += ordinals.len() as u32;
             }
         }
@@ -224,21 +204,21 @@ impl<E: Env> Steering<E> {
             }
             (None, Some(engine)) if is_fork(engine) && self.roster.life_of(engine).is_some() => {
                 while let Some(primary) = row_of(pool, vpool).primary().copied() {
-                    self.close_term(pool, self.host_of(vpool, &primary), false, false).await?;
+                    self.terms.close_term(pool, self.hosts.host_of(vpool, &primary), false, false).await?;
                 }
                 is_fork(engine).then_some(engine)
             }
             (None, None) if floor.forks().next().is_some() => {
                 floor.give_up_forks();
                 self.service.epochs.renew_snapshot_identities(pool)?;
-                return self.store_floors(pool, vec![(vpool.ordinal, floor)]).map(|()| true);
+                return self.floors.store_floors(pool, vec![(vpool.ordinal, floor)]).map(|()| true);
             }
             (None, _) => None,
         };
         let Some(engine) = chosen else { return Ok(false) };
         self.service.epochs.renew_snapshot_identities(pool)?;
-        self.progress(vpool).has_closed_cleanly = false;
-        self.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))]).map(|()| true)
+        self.tracker.progress(vpool).has_closed_cleanly = false;
+        self.sets.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))]).map(|()| true)
     }
 }
 

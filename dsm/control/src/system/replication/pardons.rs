@@ -4,12 +4,11 @@ use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
 use daos_xstream::{Clock, Env, join_all};
 
-use super::{Progress, SETBACKS_COUNT, Setback, Steering, planner::UNFIT_AFTER};
-use crate::table::{Replica, State};
+use super::tracker::Tracker;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-impl<E: Env> Steering<E> {
+impl<E: Env> Tracker<E> {
     /// Asks the engines that have setbacks about their disks, for ever.
     pub(super) async fn keep_pardoning(&self) -> Infallible {
         let clock = self.service.env.clock();
@@ -23,20 +22,6 @@ impl<E: Env> Steering<E> {
             }
             join_all(ranks.into_iter().map(|rank| self.pardon(rank))).await;
         }
-    }
-
-    /// Whether a setback of an engine still counts.
-    pub(super) fn counts(&self, rank: u32, setback: &Setback) -> bool {
-        setback.count > 0
-            && self.roster.life_of(rank) == Some(setback.life)
-            && self.service.env.clock().now().since(setback.last) < SETBACKS_COUNT
-    }
-
-    /// Whether a replica only waits for its removal from a disk that keeps failing. Nothing waits for that.
-    pub(super) fn is_abandoned(&self, progress: &Progress, replica: &Replica) -> bool {
-        let is_unfit =
-            |setback: &Setback| setback.count >= UNFIT_AFTER && self.counts(replica.engine, setback);
-        replica.state == State::Leaving && progress.setbacks.get(&replica.engine).is_some_and(is_unfit)
     }
 
     async fn pardon(&self, rank: u32) {

@@ -13,7 +13,10 @@ use daos_dsm::rpc::{
 };
 use daos_xstream::{Clock, Env, rpc::Status};
 
-use super::{Steering, losses::vpools_text, terms::row_of};
+use super::{
+    losses::{Recovery, vpools_text},
+    sets::row_of,
+};
 use crate::{
     floor::Heard,
     pool_service::{Host, state::PoolState},
@@ -24,11 +27,11 @@ use crate::{
 /// How long the answer waits for the vpools to serve, and how often it looks.
 const OPENING: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(20));
 
-impl<E: Env> Steering<E> {
+impl<E: Env> Recovery<E> {
     /// The row of a vpool whose complete replicas were all given up, or cannot be read by their running engines.
     fn if_lost(&self, pool: &PoolState<E>, vpool: VpoolName) -> Option<Row> {
         let row = Some(row_of(pool, vpool)).filter(|row| row.primary().is_none())?;
-        let is_lost = |replica: &Replica| match self.heard(&self.progress(vpool), replica) {
+        let is_lost = |replica: &Replica| match self.inspector.heard(&self.tracker.progress(vpool), replica) {
             Heard::Nothing => self.roster.life_of(replica.engine).is_some(),
             heard => heard.mark().is_some_and(|mark| mark.frame == 0),
         };
@@ -57,7 +60,7 @@ impl<E: Env> Steering<E> {
                 );
                 return Err(Refusal::new(Status::INVALID, text));
             }
-            let host = Host { term: row.revision, ..self.host_of(vpool, replica) };
+            let host = Host { term: row.revision, ..self.hosts.host_of(vpool, replica) };
             match self.service.reach.ask_host(host, HostOrder::Revert(id)).await {
                 Ok(Answer::Inspected { mark, .. }) if mark.frame > 0 => {
                     newest = newest.max(Some((mark.term, mark.frame, engine)))
@@ -81,20 +84,21 @@ impl<E: Env> Steering<E> {
     fn set_read_only(&self, pool: &PoolState<E>, is_read_only: bool) -> Result<(), Refusal> {
         let mut floor = pool.floor(0);
         floor.pool.is_read_only = is_read_only;
-        self.store_floors(pool, vec![(0, floor)])
+        self.floors.store_floors(pool, vec![(0, floor)])
     }
 
     /// Has the replica on this engine serve. Newer ones that cannot be read now keep their files, as forks.
     fn go_on_from(&self, pool: &PoolState<E>, vpool: VpoolName, engine: u32) -> Result<(), Refusal> {
         let mut newer = row_of(pool, vpool).replicas;
         newer.retain(|replica| {
-            replica.state.is_complete() && self.heard(&self.progress(vpool), replica) == Heard::Nothing
+            replica.state.is_complete()
+                && self.inspector.heard(&self.tracker.progress(vpool), replica) == Heard::Nothing
         });
         let mut floor = pool.floor(vpool.ordinal);
         newer.iter().for_each(|replica| floor.add_fork(replica.engine));
-        self.store_floors(pool, vec![(vpool.ordinal, floor)])?;
-        self.progress(vpool).has_closed_cleanly = false;
-        self.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))])
+        self.floors.store_floors(pool, vec![(vpool.ordinal, floor)])?;
+        self.tracker.progress(vpool).has_closed_cleanly = false;
+        self.sets.change_rows(pool, vec![(vpool.ordinal, Event::Choose(engine))])
     }
 
     /// Returns how many vpools go on. The caller settles it.
@@ -104,7 +108,7 @@ impl<E: Env> Steering<E> {
             return Ok(count as u32);
         }
         let pool = self.service.pools.named(&request.pool)?;
-        if pool.has_table() && !self.keeps_floors() {
+        if pool.has_table() && !self.floors.keeps_floors() {
             return Err(Refusal::new(Status::INVALID, "upgrade all engines first; see docs/upgrading.md"));
         }
         let (rows, name, mut chosen) = (pool.tables.borrow().rows.len() as u32, pool.name(), Vec::new());

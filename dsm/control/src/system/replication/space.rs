@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use daos_xstream::Env;
 
-use super::Steering;
+use super::views::Views;
 use crate::{
     pool_service::state::{PoolState, Tables},
     refusal::Refusal,
@@ -77,7 +77,7 @@ pub fn keeps_reserve(view: &View, further: &[Row]) -> bool {
     largest_vpool(&view, &view.rows, true).is_none_or(|(bytes, _)| bytes >= view.replica_bytes)
 }
 
-impl<E: Env> Steering<E> {
+impl<E: Env> Views<E> {
     /// The bytes that each vpool of a pool can gain, and the engine that sets this limit.
     pub fn vpool_headroom(
         &self,

@@ -11,14 +11,23 @@ use std::{collections::BTreeMap, rc::Rc};
 use daos_dsm::rpc::hosting::{HostOrder, VpoolName};
 use daos_xstream::{Class, Env, Spawn, join_all, race, rpc::Status};
 
-use super::Steering;
+use super::hosts::Hosts;
 use crate::{
-    pool_service::{command::Command, state::PoolState},
+    pool_service::{PoolService, command::Command, state::PoolState},
     refusal::Refusal,
+    system::{membership::Roster, space::Accounts},
     table::{Replica, Row, State},
 };
 
-impl<E: Env> Steering<E> {
+/// Records and removes replicas that have no row.
+pub struct Strays<E: Env> {
+    pub(super) service: Rc<PoolService<E>>,
+    pub(super) roster: Rc<Roster<E>>,
+    pub(super) accounts: Rc<Accounts<E>>,
+    pub(super) hosts: Rc<Hosts<E>>,
+}
+
+impl<E: Env> Strays<E> {
     /// Records the replicas of these rows, which are to follow the pool's last one.
     pub async fn note_strays(&self, pool: &PoolState<E>, rows: &mut [Row]) -> Result<(), Refusal> {
         let (first, mut added) = (pool.tables.borrow().rows.len() as u32, Vec::new());
@@ -54,7 +63,7 @@ impl<E: Env> Steering<E> {
     /// Removes the strays on engines that run, as far as their disks let them.
     pub async fn remove_strays(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
         let remove = async |(ordinal, stray): (u32, Replica)| {
-            let host = self.host_of(VpoolName { pool: pool.uuid, ordinal }, &stray);
+            let host = self.hosts.host_of(VpoolName { pool: pool.uuid, ordinal }, &stray);
             match self.service.reach.ask_host(host, HostOrder::Remove).await {
                 // It stays recorded, like one on an engine that is away.
                 Err(refusal) if matches!(refusal.status, Status::MEDIA_FAILED | Status::NO_SPACE) => {
@@ -78,11 +87,11 @@ impl<E: Env> Steering<E> {
             return;
         }
         self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
-        let (steering, pool) = (self.clone(), pool.clone());
+        let (strays, pool) = (self.clone(), pool.clone());
         self.service.env.scheduler().spawn(Class::Service, "remove strays", async move {
             // The planner begins again for what is left.
-            let _ = race(steering.service.leadership.over(), steering.remove_strays(&pool)).await;
-            steering.accounts.growing.borrow_mut().remove(&pool.uuid);
+            let _ = race(strays.service.leadership.over(), strays.remove_strays(&pool)).await;
+            strays.accounts.growing.borrow_mut().remove(&pool.uuid);
         });
     }
 }

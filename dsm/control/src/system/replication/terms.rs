@@ -4,21 +4,24 @@
 
 use std::{rc::Rc, time::Duration};
 
-use daos_dsm::{
-    pool_map::TargetId,
-    rpc::{
-        hosting::{ENDED, HostOrder, Mirroring, Opening, SessionTo, VpoolName},
-        target::{Answer, Order},
-    },
+use daos_dsm::rpc::{
+    hosting::{ENDED, HostOrder, Mirroring, SessionTo, VpoolName},
+    target::{Answer, Order},
 };
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race, rpc::Status};
 
-use super::Steering;
+use super::{
+    floors::Floors,
+    hosts::Hosts,
+    inspection::Inspector,
+    sets::{ReplicaSets, row_of},
+    tracker::Tracker,
+};
 use crate::{
-    engines::over_network,
     floor::Floor,
-    pool_service::{Host, Reach, Targets, state::PoolState},
+    pool_service::{Host, PoolService, Targets, state::PoolState},
     refusal::Refusal,
+    system::membership::{Properties, Roster},
     table::{Event, Replica, Row, State},
 };
 
@@ -52,10 +55,6 @@ pub(super) struct Told {
     resync_rate: Option<u64>,
 }
 
-pub(super) fn row_of<E: Env>(pool: &PoolState<E>, vpool: VpoolName) -> Row {
-    pool.tables.borrow().rows[vpool.ordinal as usize].clone()
-}
-
 /// The order that tells a primary what is new in the map since a version.
 pub(super) fn map_order<E: Env>(pool: &PoolState<E>, since: u32) -> Order {
     let map = &pool.tables.borrow().map;
@@ -68,11 +67,23 @@ pub(super) fn map_order<E: Env>(pool: &PoolState<E>, since: u32) -> Order {
     }
 }
 
-impl<E: Env> Steering<E> {
+/// Gives primaries and replicas their orders, and takes their reports.
+pub struct Terms<E: Env> {
+    pub(super) service: Rc<PoolService<E>>,
+    pub(super) roster: Rc<Roster<E>>,
+    pub(super) properties: Rc<Properties<E>>,
+    pub(super) hosts: Rc<Hosts<E>>,
+    pub(super) tracker: Rc<Tracker<E>>,
+    pub(super) floors: Rc<Floors<E>>,
+    pub(super) inspector: Rc<Inspector<E>>,
+    pub(super) sets: Rc<ReplicaSets<E>>,
+}
+
+impl<E: Env> Terms<E> {
     /// Has a primary close in order, if it serves.
     pub(super) fn begin_hand_over(&self, pool: &PoolState<E>, ordinal: u32, heir: Option<u32>) {
         let vpool = VpoolName { pool: pool.uuid, ordinal };
-        let (row, mut progress) = (row_of(pool, vpool), self.progress(vpool));
+        let (row, mut progress) = (row_of(pool, vpool), self.tracker.progress(vpool));
         if row.serving().is_some_and(|primary| primary.number == progress.served_term) {
             progress.closing = Some((progress.served_term, heir));
         }
@@ -81,7 +92,7 @@ impl<E: Env> Steering<E> {
     /// Starts the tasks that a row calls for, unless they are under way.
     pub(super) fn begin_tasks(self: &Rc<Self>, pool: &Rc<PoolState<E>>, ordinal: u32, is_paused: bool) {
         let vpool = VpoolName { pool: pool.uuid, ordinal };
-        let (tables, mut progress) = (pool.tables.borrow(), self.progress(vpool));
+        let (tables, mut progress) = (pool.tables.borrow(), self.tracker.progress(vpool));
         let (row, mut due) = (&tables.rows[ordinal as usize], Vec::new());
         let floor = pool.floor(ordinal);
         let told = self.to_tell(row, &floor, pool.rd_fac(), is_paused);
@@ -98,7 +109,8 @@ impl<E: Env> Steering<E> {
             due.extend(tasks.into_iter().flatten().map(|task| (task, *primary)));
         }
         due.extend(
-            self.to_inspect(&progress, row, &floor)
+            self.inspector
+                .to_inspect(&progress, row, &floor)
                 .into_iter()
                 .map(|replica| (Task::Inspect(replica.engine), replica)),
         );
@@ -108,20 +120,19 @@ impl<E: Env> Steering<E> {
             replica.state == State::Leaving
                 && is_let_go
                 && self.roster.life_of(replica.engine).is_some()
-                && !self.held(&progress, row, &floor).contains(&replica.engine)
+                && !self.inspector.held(&progress, row, &floor).contains(&replica.engine)
         };
         for replica in row.replicas.iter().filter(is_removable) {
-            if progress.salvaged.contains(&replica.number) || row.is_lost() || !self.keeps_floors() {
+            if progress.salvaged.contains(&replica.number) || row.is_lost() || !self.floors.keeps_floors() {
                 due.push((Task::Remove(replica.number), *replica));
             } else {
                 due.extend(row.serving().map(|primary| (Task::Salvage(replica.number), *primary)));
             }
         }
         for (task, replica) in due.into_iter().filter(|(task, _)| progress.tasks.insert(*task)) {
-            let (steering, pool, host) = (self.clone(), pool.clone(), self.host_of(vpool, &replica));
+            let (terms, pool, host) = (self.clone(), pool.clone(), self.hosts.host_of(vpool, &replica));
             self.service.env.scheduler().spawn(Class::Service, "vpool", async move {
-                let _ = race(steering.service.leadership.over(), steering.run(&pool, host, task, is_paused))
-                    .await;
+                let _ = race(terms.service.leadership.over(), terms.run(&pool, host, task, is_paused)).await;
             });
         }
     }
@@ -133,18 +144,19 @@ impl<E: Env> Steering<E> {
             Task::Close(_) => self.close_term(pool, host, true, false).await,
             Task::Remove(_) => self.remove_replica(pool, host).await,
             Task::Salvage(removal) => self.salvage(pool, host, removal).await,
-            Task::Inspect(_) => self.inspect(pool, host).await,
+            Task::Inspect(_) => self.inspector.inspect(pool, host).await,
         };
         if let Err(refusal) = done {
             tracing::debug!(vpool = %host.vpool, ?task, error = refusal.message, "work on a vpool has to be repeated");
             let pause = if refusal.status.retry_helps() { AGAIN.0 } else { AGAIN.1 };
             self.service.env.clock().sleep_until(self.service.env.clock().now() + pause).await;
         }
-        self.progress(host.vpool).tasks.remove(&task);
+        self.tracker.progress(host.vpool).tasks.remove(&task);
         if !self.service.pools.served().contains_key(&pool.uuid) {
-            self.forget(pool.uuid);
+            self.tracker.forget(pool.uuid);
+            self.floors.forget(pool.uuid);
         }
-        self.wake.notify_one();
+        self.sets.wake.notify_one();
     }
 
     fn to_tell(&self, row: &Row, floor: &Floor, rd_fac: u8, is_paused: bool) -> Told {
@@ -153,7 +165,7 @@ impl<E: Env> Steering<E> {
         };
         let counts = !self.service.env.planted(Bug::UnaddressedResync);
         let addressed = row.replicas.iter().filter(is_addressed).filter(|_| counts).count();
-        let consulted = self.to_consult(row).iter().fold(0, |all, to| all ^ to.life.as_u128());
+        let consulted = self.hosts.to_consult(row).iter().fold(0, |all, to| all ^ to.life.as_u128());
         Told {
             revision: row.revision,
             rd_fac,
@@ -165,52 +177,6 @@ impl<E: Env> Steering<E> {
         }
     }
 
-    fn if_running(&self, replica: &Replica) -> Option<SessionTo> {
-        Some(self.session_to(&Replica { life: self.roster.life_of(replica.engine)?, ..*replica }))
-    }
-
-    /// The replicas that have files and get no writes.
-    fn to_consult(&self, row: &Row) -> Vec<SessionTo> {
-        let idle = row
-            .kept()
-            .filter(|replica| matches!(replica.state, State::Stale | State::Behind | State::Damaged));
-        idle.filter(|_| !self.service.env.planted(Bug::UnaskedReplica))
-            .filter_map(|replica| self.if_running(replica))
-            .collect()
-    }
-
-    /// The way to a secondary, if its engine is there.
-    pub(super) fn session_to(&self, replica: &Replica) -> SessionTo {
-        let is_there = self.roster.life_of(replica.engine) == Some(replica.life);
-        SessionTo {
-            session: replica.number,
-            engine: replica.engine,
-            life: replica.life,
-            addresses: if is_there { over_network(&self.addresses_of(replica)) } else { Vec::new() },
-            is_behind: replica.state == State::CatchingUp,
-        }
-    }
-
-    /// What the primary of a row has to know to begin.
-    pub fn opening(&self, id: TargetId, row: &Row, primary: &Replica, rd_fac: u8) -> Opening {
-        let complete = row
-            .replicas
-            .iter()
-            .filter(|replica| replica.state == State::Former && replica.engine != primary.engine)
-            .filter(|_| !self.service.env.planted(Bug::ForgottenHeir));
-        let siblings =
-            self.roster.engines.borrow().get(&primary.engine).map(|member| member.join.targets.clone());
-        Opening {
-            id,
-            rd_fac,
-            siblings: siblings.unwrap_or_default().iter().map(|addresses| over_network(addresses)).collect(),
-            secondaries: row.kept().count().saturating_sub(1) as u8,
-            sessions: complete.filter_map(|replica| self.if_running(replica)).collect(),
-            behind: self.to_consult(row),
-            make: None,
-        }
-    }
-
     /// Brings a primary to serve, or ends its term if it cannot. A new leader does the same with each primary that it finds.
     async fn open_term(&self, pool: &Rc<PoolState<E>>, host: Host) -> Result<(), Refusal> {
         match self.bring_to_serve(pool, host).await {
@@ -218,7 +184,7 @@ impl<E: Env> Steering<E> {
             Err(refusal) if !refusal.status.retry_helps() && refusal.status != Status::NOT_LEADER => {
                 let (vpool, engine) = (host.vpool, host.xstream.rank);
                 tracing::error!(%vpool, engine, error = refusal.message, "a replica cannot serve; another one is tried");
-                self.note_setback(vpool, engine);
+                self.tracker.note_setback(vpool, engine);
                 self.close_term(pool, host, false, true).await
             }
             done => done,
@@ -229,25 +195,26 @@ impl<E: Env> Steering<E> {
         let (Host { vpool, term, .. }, row) = (host, row_of(pool, host.vpool));
         let primary = row.primary().filter(|primary| primary.number == term).ok_or(ENDED)?;
         let id = pool.tables.borrow().map.targets()[vpool.ordinal as usize].id;
-        let mut opening = self.opening(id, &row, primary, pool.rd_fac());
+        let mut opening = self.hosts.opening(id, &row, primary, pool.rd_fac());
         opening
             .sessions
             .iter_mut()
-            .for_each(|to| to.is_behind = !self.progress(vpool).alike.contains(&to.life));
+            .for_each(|to| to.is_behind = !self.tracker.progress(vpool).alike.contains(&to.life));
         let mut lives: Vec<_> =
             opening.sessions.iter().map(|session| (session.engine, session.life)).collect();
         // A repeated order gets the first answer, which says nothing of an incarnation that has begun since.
         lives.retain(|(engine, life)| {
-            self.progress(vpool).present.contains(life)
+            self.tracker.progress(vpool).present.contains(life)
                 || row.on(*engine).is_some_and(|replica| replica.life == *life)
         });
         pool.rdb.settled().await?;
-        self.adopt(&self.service.reach, pool, vpool.ordinal, primary).await?;
+        self.hosts.adopt(&self.service.reach, pool, vpool.ordinal, primary).await?;
         // The term belongs to one incarnation, and the order goes to whichever has joined by now.
         if self.roster.life_of(primary.engine) != Some(primary.life) {
             return Err(Status::TRY_AGAIN.into());
         }
-        let (Answer::Resumed(engines), mark) = self.ask_marked(host, HostOrder::Open(opening)).await? else {
+        let (Answer::Resumed(engines), mark) = self.floors.ask_marked(host, HostOrder::Open(opening)).await?
+        else {
             return Err(Status::INTERNAL.into());
         };
         let there = self.service.reach.at(host, id);
@@ -257,17 +224,17 @@ impl<E: Env> Steering<E> {
             lives.iter().find(|(other, _)| *other == engine).map(|(_, life)| *life).unwrap_or_default()
         };
         let resumed = engines.into_iter().map(|engine| (engine, life(engine))).collect();
-        self.progress(vpool).opened_at = mark;
-        self.change_rows(pool, vec![(vpool.ordinal, Event::Opened { term, resumed })])?;
+        self.tracker.progress(vpool).opened_at = mark;
+        self.sets.change_rows(pool, vec![(vpool.ordinal, Event::Opened { term, resumed })])?;
         row_of(pool, vpool).serving().filter(|primary| primary.number == term).ok_or(ENDED)?;
         let map = map_order(pool, 0);
         pool.rdb.settled().await?;
         there.tell(map).await?;
         self.service.reach.ask_host(host, HostOrder::Serve).await?;
-        let mut progress = self.progress(vpool);
+        let mut progress = self.tracker.progress(vpool);
         progress.served_term = progress.served_term.max(term);
         drop(progress);
-        self.set_route(pool, vpool.ordinal, false);
+        self.sets.set_route(pool, vpool.ordinal, false);
         self.service.containers.take_up_what_waits();
         Ok(())
     }
@@ -276,7 +243,7 @@ impl<E: Env> Steering<E> {
     async fn catch_up(&self, pool: &Rc<PoolState<E>>, there: &Targets<E>, host: Host) -> Result<(), Refusal> {
         let missed = pool.tables.borrow_mut().missed_discards()?;
         self.service.handles.discard_missed(pool, there, &missed).await?;
-        let is_clean = self.progress(host.vpool).clean_term == host.term
+        let is_clean = self.tracker.progress(host.vpool).clean_term == host.term
             && !self.service.env.planted(Bug::InterruptingMove);
         self.service.take_up(pool, there, is_clean).await?;
         self.service.tell_size(pool, there).await
@@ -293,16 +260,18 @@ impl<E: Env> Steering<E> {
             return Ok(());
         }
         let mirrored = row.replicas.iter().filter(|replica| replica.state.is_mirrored());
-        let mut sessions: Vec<SessionTo> = mirrored.map(|replica| self.session_to(replica)).collect();
+        let mut sessions: Vec<SessionTo> = mirrored.map(|replica| self.hosts.session_to(replica)).collect();
         sessions.retain(|session| {
             !session.addresses.is_empty() || !self.service.env.planted(Bug::UnrecordedDrop)
         });
-        let (told, consulted) =
-            (self.to_tell(&row, &pool.floor(host.vpool.ordinal), rd_fac, is_paused), self.to_consult(&row));
-        let dropped = std::mem::take(&mut self.progress(host.vpool).untold_drops);
+        let (told, consulted) = (
+            self.to_tell(&row, &pool.floor(host.vpool.ordinal), rd_fac, is_paused),
+            self.hosts.to_consult(&row),
+        );
+        let dropped = std::mem::take(&mut self.tracker.progress(host.vpool).untold_drops);
         pool.rdb.settled().await?;
         let mirroring = Mirroring { revision: row.revision, rd_fac, sessions, is_paused };
-        let order = match consulted.is_empty() || !self.keeps_floors() {
+        let order = match consulted.is_empty() || !self.floors.keeps_floors() {
             _ if told.may_have_fork => HostOrder::MirrorBesideFork(mirroring, consulted),
             true => HostOrder::Mirror(mirroring),
             false => HostOrder::MirrorAndConsult(mirroring, consulted),
@@ -317,16 +286,16 @@ impl<E: Env> Steering<E> {
             is_complete,
         };
         let order = HostOrder::WithPolicy(Box::new(order), policy);
-        let (_, mark) = match self.ask_marked(host, order).await {
+        let (_, mark) = match self.floors.ask_marked(host, order).await {
             Err(refusal) if refusal.status == ENDED => {
                 return self.close_term(pool, host, false, false).await;
             }
             answer => answer?,
         };
-        self.raise_floors(pool, &[(host.vpool.ordinal, mark)], false)?;
-        self.note_drops(pool, host.vpool.ordinal, &dropped, mark)?;
+        self.floors.raise_floors(pool, &[(host.vpool.ordinal, mark)], false)?;
+        self.floors.note_drops(pool, host.vpool.ordinal, &dropped, mark)?;
         if row_of(pool, host.vpool).serving().is_some_and(|primary| primary.number == host.term) {
-            self.progress(host.vpool).told = Some(told);
+            self.tracker.progress(host.vpool).told = Some(told);
         }
         Ok(())
     }
@@ -340,32 +309,32 @@ impl<E: Env> Steering<E> {
     ) -> Result<(), Refusal> {
         // A close in order goes on, whoever else has noticed it.
         let in_order =
-            in_order || self.progress(host.vpool).closing.is_some_and(|(term, _)| term == host.term);
-        let (answer, mark) = self.ask_marked(host, HostOrder::Close { in_order }).await?;
-        self.raise_floors(
+            in_order || self.tracker.progress(host.vpool).closing.is_some_and(|(term, _)| term == host.term);
+        let (answer, mark) = self.floors.ask_marked(host, HostOrder::Close { in_order }).await?;
+        self.floors.raise_floors(
             pool,
             &[(host.vpool.ordinal, mark)],
             matches!(answer, Answer::Closed { is_clean: true }),
         )?;
         if row_of(pool, host.vpool).primary().is_some_and(|primary| primary.number == host.term) {
-            self.progress(host.vpool).has_closed_cleanly =
+            self.tracker.progress(host.vpool).has_closed_cleanly =
                 in_order && matches!(answer, Answer::Closed { is_clean: true });
         }
-        self.change_rows(pool, vec![(host.vpool.ordinal, Event::Ended { term: host.term, is_damaged })])
+        self.sets.change_rows(pool, vec![(host.vpool.ordinal, Event::Ended { term: host.term, is_damaged })])
     }
 
     async fn salvage(&self, pool: &PoolState<E>, primary: Host, removal: u64) -> Result<(), Refusal> {
         let (clock, mut pause) = (self.service.env.clock(), AGAIN.0);
         let leaving = || {
             let row = row_of(pool, primary.vpool);
-            self.if_running(row.replicas.iter().find(|replica| replica.number == removal)?)
+            self.hosts.if_running(row.replicas.iter().find(|replica| replica.number == removal)?)
         };
         while let Some(replica) = leaving() {
             if matches!(
                 self.service.reach.ask_host(primary, HostOrder::Salvage(replica)).await?,
                 Answer::Done
             ) {
-                self.progress(primary.vpool).salvaged.insert(removal);
+                self.tracker.progress(primary.vpool).salvaged.insert(removal);
                 break;
             }
             clock.sleep_until(clock.now() + pause).await;
@@ -382,12 +351,12 @@ impl<E: Env> Steering<E> {
             let removed = self.service.reach.ask_host(host, HostOrder::Remove).await;
             // A disk that has failed takes no new replica until this one is gone, so nothing else would show it.
             if removed.as_ref().is_err_and(|refusal| refusal.status == Status::MEDIA_FAILED) {
-                self.note_setback(host.vpool, host.xstream.rank);
+                self.tracker.note_setback(host.vpool, host.xstream.rank);
             }
             removed?;
         }
-        self.progress(host.vpool).salvaged.remove(&host.term);
-        self.change_rows(pool, vec![(host.vpool.ordinal, Event::Removed(host.term))])
+        self.tracker.progress(host.vpool).salvaged.remove(&host.term);
+        self.sets.change_rows(pool, vec![(host.vpool.ordinal, Event::Removed(host.term))])
     }
 
     /// Tells all primaries of a pool its map.
@@ -395,40 +364,5 @@ impl<E: Env> Steering<E> {
         let order = map_order(pool, 0);
         pool.rdb.settled().await?;
         pool.targets().tell_those_there(order).await.map(drop)
-    }
-
-    /// Has the xstream of a replica move its files to where vpools with a table lie, unless that was done.
-    pub(super) async fn adopt(
-        &self,
-        reach: &Reach<E>,
-        pool: &PoolState<E>,
-        ordinal: u32,
-        replica: &Replica,
-    ) -> Result<(), Refusal> {
-        if pool.tables.borrow().redundancy.is_some_and(|table| table.is_upgraded) {
-            let id = pool.tables.borrow().map.targets()[ordinal as usize].id;
-            reach
-                .ask_host(self.host_of(VpoolName { pool: pool.uuid, ordinal }, replica), HostOrder::Adopt(id))
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// The same for all replicas of an engine that is being taken in. What it has besides is removed.
-    pub async fn adopt_all(&self, reach: &Reach<E>, rank: u32) -> Result<(), Refusal> {
-        for pool in self.service.pools.with_table() {
-            if pool.tables.borrow().redundancy.is_none_or(|table| !table.is_upgraded) {
-                continue;
-            }
-            let rows = pool.tables.borrow().rows.clone();
-            pool.rdb.settled().await?;
-            for (ordinal, replica) in
-                (0..).zip(&rows).filter_map(|(ordinal, row)| Some((ordinal, row.on(rank)?)))
-            {
-                self.adopt(reach, &pool, ordinal, replica).await?;
-            }
-            reach.to(vec![TargetId { rank, index: 0 }]).tell(Order::SharesRemove { pool: pool.uuid }).await?;
-        }
-        Ok(())
     }
 }

@@ -1,0 +1,204 @@
+//! Changes the replica sets of vpools: the rows of a [table](crate::table), with the floors, routes and map that follow from them.
+//!
+//! # Invariants
+//!
+//! * A row is agreed on before an engine hears of it. So no write is acknowledged without a replica that the table has in sync.
+//! * A term ends in the table only after it has ended at its primary, or with the lease of that engine.
+//! * Routes and the pool map change in the same step as the rows.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use daos_dsm::{
+    pool_map::{PoolMap, StateChange, TargetState},
+    rpc::hosting::VpoolName,
+};
+use daos_xstream::{Bug, Env, rpc::Status, sync::Notify};
+use uuid::Uuid;
+
+use super::{hosts::Hosts, inspection::Inspector, tracker::Tracker};
+use crate::{
+    mirroring::Replication,
+    pool_service::{PoolService, Route, command::Command, state::PoolState},
+    refusal::Refusal,
+    system::membership::Roster,
+    table::{Event, Policy, Replica, Row, State},
+};
+
+/// Their rows and floors fit into one change of the metadata.
+const EVENTS_AT_ONCE: usize = 512;
+
+pub(super) fn row_of<E: Env>(pool: &PoolState<E>, vpool: VpoolName) -> Row {
+    pool.tables.borrow().rows[vpool.ordinal as usize].clone()
+}
+
+/// Applies events to the replica sets of vpools.
+pub struct ReplicaSets<E: Env> {
+    service: Rc<PoolService<E>>,
+    roster: Rc<Roster<E>>,
+    hosts: Rc<Hosts<E>>,
+    tracker: Rc<Tracker<E>>,
+    inspector: Rc<Inspector<E>>,
+    /// Told when the planner has something new to look at.
+    pub(super) wake: Notify,
+}
+
+impl<E: Env> ReplicaSets<E> {
+    pub(super) fn new(
+        service: &Rc<PoolService<E>>,
+        roster: &Rc<Roster<E>>,
+        hosts: &Rc<Hosts<E>>,
+        tracker: &Rc<Tracker<E>>,
+        inspector: &Rc<Inspector<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            service: service.clone(),
+            roster: roster.clone(),
+            hosts: hosts.clone(),
+            tracker: tracker.clone(),
+            inspector: inspector.clone(),
+            wake: Notify::default(),
+        })
+    }
+
+    pub fn policy(&self) -> Result<Rc<dyn Policy>, Refusal> {
+        let text = "this engine is alone; rd_fac takes a system of several engines (mgmt_svc_replicas in the server files)";
+        let replication = self
+            .service
+            .env
+            .locals()
+            .get::<Replication>()
+            .filter(|_| self.service.leadership.session.is_some());
+        Ok(replication.ok_or_else(|| Refusal::new(Status::INVALID, text))?.policy.clone())
+    }
+
+    /// Applies events to the rows of a pool; those that come late change nothing. The caller settles it.
+    pub(super) fn change_rows(&self, pool: &PoolState<E>, events: Vec<(u32, Event)>) -> Result<(), Refusal> {
+        if !self.service.pools.served().contains_key(&pool.uuid) {
+            return Err(Refusal::new(Status::NOT_FOUND, "the pool was destroyed"));
+        }
+        if events.len() > EVENTS_AT_ONCE {
+            return events.chunks(EVENTS_AT_ONCE).try_for_each(|some| self.change_rows(pool, some.to_vec()));
+        }
+        let (policy, mut changed) = (self.policy()?, BTreeMap::<u32, Row>::new());
+        let mut floors = BTreeMap::new();
+        for (ordinal, event) in events {
+            let (tables, vpool) = (pool.tables.borrow(), VpoolName { pool: pool.uuid, ordinal });
+            let before = changed.get(&ordinal).unwrap_or(&tables.rows[ordinal as usize]);
+            if let Event::Dropped(session) = event
+                && before
+                    .replicas
+                    .iter()
+                    .any(|replica| (replica.number, replica.state) == (session, State::InSync))
+                && self.service.env.planted(Bug::UnrecordedDrop)
+            {
+                continue;
+            }
+            let Some(mut row) = policy.apply(before, &event) else { continue };
+            if row.primary().is_none() && self.service.env.planted(Bug::StaleHeir) {
+                let stale = row.replicas.iter_mut().filter(|replica| replica.state == State::Stale);
+                stale.for_each(|replica| replica.state = State::Former);
+            }
+            tracing::debug!(%vpool, ?event, ?row, "a vpool changes");
+            if let (Event::Appoint { .. }, Some(primary)) = (&event, row.primary()) {
+                let mut progress = self.tracker.progress(vpool);
+                if std::mem::take(&mut progress.has_closed_cleanly) {
+                    progress.clean_term = primary.number;
+                }
+                (progress.told, progress.sessions) = (None, Vec::new());
+            }
+            // The resync of the replica that replaces it has had this one to ask, or it never had files.
+            if let Event::Remove(engine) = event
+                && before.on(engine).is_some_and(|replica| {
+                    replica.state == State::InSync
+                        || (replica.state, replica.life) == (State::Empty, Uuid::nil())
+                })
+            {
+                self.tracker.progress(vpool).salvaged.extend(row.on(engine).map(|replica| replica.number));
+            }
+            self.inspector.follow(
+                vpool,
+                floors.entry(ordinal).or_insert_with(|| pool.floor(ordinal)),
+                (before, &row),
+                &event,
+            );
+            changed.insert(ordinal, row);
+        }
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let (map, ordinals) = (self.map_after(pool, &changed)?, changed.keys().copied().collect::<Vec<_>>());
+        let floors = floors.into_iter().filter(|(ordinal, floor)| *floor != pool.floor(*ordinal)).collect();
+        pool.apply(
+            &Command::Rows { rows: changed.into_iter().collect(), floors, map },
+            &self.service.leadership.config.limits,
+        )?;
+        ordinals.into_iter().for_each(|ordinal| self.set_route(pool, ordinal, false));
+        self.wake.notify_one();
+        Ok(())
+    }
+
+    /// The map that fits these rows, if it is another one.
+    fn map_after(&self, pool: &PoolState<E>, rows: &BTreeMap<u32, Row>) -> Result<Option<PoolMap>, Refusal> {
+        let (tables, mut after) = (pool.tables.borrow(), None::<PoolMap>);
+        for (ordinal, row) in rows {
+            let target = &tables.map.targets()[*ordinal as usize];
+            let can_serve = |replica: &Replica| {
+                replica.state.is_complete() && self.roster.life_of(replica.engine).is_some()
+            };
+            let addresses = match row.serving() {
+                Some(primary) => {
+                    Some(self.hosts.published(target.id, primary)).filter(|there| !there.is_empty())
+                }
+                None => row.is_lost().then(Vec::new),
+            };
+            let is_restarted = |primary: &Replica| {
+                let before = tables.rows[*ordinal as usize].on(primary.engine);
+                before.is_some_and(|before| !before.life.is_nil() && before.life != primary.life)
+            };
+            if row.primary().is_some_and(is_restarted) {
+                after.get_or_insert_with(|| tables.map.clone()).renew(*ordinal);
+            }
+            let changes = match target.state {
+                TargetState::Down if row.serving().is_some() => {
+                    &[StateChange::Reintegrate, StateChange::Filled][..]
+                }
+                TargetState::UpIn if row.primary().is_none() && !row.replicas.iter().any(can_serve) => {
+                    &[StateChange::Exclude]
+                }
+                _ => &[],
+            };
+            if let Some(addresses) = addresses.filter(|addresses| *addresses != target.addresses) {
+                after.get_or_insert_with(|| tables.map.clone()).set_addresses(target.id, &addresses)?;
+            }
+            for change in changes {
+                after.get_or_insert_with(|| tables.map.clone()).change(target.id, *change)?;
+            }
+        }
+        Ok(after)
+    }
+
+    /// `is_planned`: the planner has appointed a primary if it could.
+    pub(super) fn set_route(&self, pool: &PoolState<E>, ordinal: u32, is_planned: bool) {
+        let (tables, vpool) = (pool.tables.borrow(), VpoolName { pool: pool.uuid, ordinal });
+        let row = &tables.rows[ordinal as usize];
+        let route = match row.serving() {
+            Some(primary) if self.tracker.progress(vpool).served_term == primary.number => {
+                Route::Served(self.hosts.host_of(vpool, primary))
+            }
+            Some(_) => Route::Starting,
+            None if row.primary().is_some() || !is_planned => Route::Changing,
+            None if row.kept().any(|replica| self.roster.is_unknown(replica.engine)) => Route::Changing,
+            None if self.inspector.is_deciding(pool, vpool) => Route::Changing,
+            None => Route::Unserved,
+        };
+        pool.routes.set(tables.map.targets()[ordinal as usize].id, route);
+    }
+
+    /// Forgets the replicas of an engine whose storage is given up. Returns whether the pool has lost a vpool with them.
+    pub fn give_up_replicas(&self, pool: &PoolState<E>, rank: u32) -> Result<bool, Refusal> {
+        let lost = || pool.tables.borrow().rows.iter().filter(|row| row.is_lost()).count();
+        let (before, count) = (lost(), pool.tables.borrow().rows.len() as u32);
+        self.change_rows(pool, (0..count).map(|ordinal| (ordinal, Event::GivenUp(rank))).collect())?;
+        Ok(lost() > before)
+    }
+}

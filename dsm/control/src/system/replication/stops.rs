@@ -1,0 +1,58 @@
+//! An engine that stops in order waits until no vpool needs it.
+
+use std::{rc::Rc, time::Duration};
+
+use daos_dsm::rpc::hosting::VpoolName;
+use daos_xstream::{Clock, Env, rpc::Status};
+use uuid::Uuid;
+
+use super::planner::Planner;
+use crate::{refusal::Refusal, table::Replica};
+
+/// Engines that ask to stop within this time do not hand vpools to each other.
+pub(super) const STOP_TOGETHER: Duration = Duration::from_millis(300);
+/// How long the leader holds the question of an engine that stops, and how often it looks meanwhile.
+const STOP_HELD: Duration = Duration::from_secs(2);
+const STOP_INTERVAL: Duration = Duration::from_millis(20);
+
+impl<E: Env> Planner<E> {
+    /// Returns when no vpool needs the engines any more that are stopping. They wait for each other, because the leader needs their votes.
+    pub async fn let_stop(self: &Rc<Self>, rank: u32, life: Uuid) -> Result<(), Refusal> {
+        let clock = self.service.env.clock();
+        let deadline = clock.now() + STOP_HELD;
+        self.hosts.note_stopping(rank, life);
+        while self.need_stopping_engines() {
+            if clock.now() >= deadline {
+                return Err(Refusal::new(Status::TRY_AGAIN, "vpools are still being handed over"));
+            }
+            clock.sleep_until(clock.now() + STOP_INTERVAL).await;
+            if self
+                .hosts
+                .stopping_for(rank)
+                .is_some_and(|time| (STOP_TOGETHER..2 * STOP_TOGETHER).contains(&time))
+            {
+                self.steer_soon();
+            }
+        }
+        self.floors.note_last_floors(rank).await;
+        self.service.leadership.leads_still().await
+    }
+
+    fn need_stopping_engines(&self) -> bool {
+        self.service.pools.with_table().iter().any(|pool| {
+            (0..).zip(&pool.tables.borrow().rows).any(|(ordinal, row)| {
+                let Some(primary) = row.primary() else { return false };
+                let progress = self.tracker.progress(VpoolName { pool: pool.uuid, ordinal });
+                let is_needed = |replica: &Replica| {
+                    let is_told = progress.told.is_some_and(|told| told.revision >= replica.number);
+                    replica.state.is_complete()
+                        || replica.state.is_mirrored()
+                        || !is_told
+                        || progress.served_term != primary.number
+                };
+                row.kept()
+                    .any(|replica| self.hosts.stopping_for(replica.engine).is_some() && is_needed(replica))
+            })
+        })
+    }
+}
