@@ -54,7 +54,9 @@ use super::{
 };
 use crate::{
     engines::Engines,
-    pool_service::{PoolService, Reach, ServiceConfig, SystemConfig, opening::CLOCK_ERROR, state::PoolState},
+    pool_service::{
+        PoolService, Reach, ServiceConfig, SystemConfig, Targets, opening::CLOCK_ERROR, state::PoolState,
+    },
     rdb::group::{self, Group, Session, canaries::ANY_SYSTEM},
     refusal::Refusal,
     target::{Ask, Host, ahead_for},
@@ -85,6 +87,21 @@ pub struct Links<E: Env> {
     misfit: RefCell<Option<Refusal>>,
     /// Where the engines are that have asked this one for a lease while it had no services, by rank.
     seeking: RefCell<BTreeMap<u32, Vec<Address>>>,
+}
+
+/// An engine's own view of its lease.
+struct Lease {
+    /// What the engine says of itself, with its present incarnation.
+    join: Join,
+    /// Until when it may serve.
+    until: Option<Time>,
+    /// Of the last grant.
+    length: Duration,
+    /// The engine has begun to serve, in this incarnation or an earlier one.
+    serves: bool,
+    time: TimeKeeper,
+    /// Grants in a row that came too late to set the clock by.
+    late_grants: u32,
 }
 
 impl<E: Env> Links<E> {
@@ -238,45 +255,41 @@ impl<E: Env> Links<E> {
     }
 
     /// Says for ever that this engine is there. Ends if it is not the one that it takes itself for.
-    async fn stay(
-        &self,
-        mut join: Join,
-        is_in: &Notify,
-        keeper: &Rc<Keeper<E>>,
-    ) -> Result<Infallible, Refusal> {
+    async fn stay(&self, join: Join, is_in: &Notify, keeper: &Rc<Keeper<E>>) -> Result<Infallible, Refusal> {
         let (own, clock) = (Reach::new(&self.env, self.rank, None).own(), self.env.clock());
         let host = Host::of(&self.env).await;
-        let (mut serves, mut next_complaint) = (false, clock.now() + COMPLAINT_INTERVAL);
-        // Until when this engine may serve.
-        let mut lease: Option<Time> = None;
-        let mut length = LEASE;
-        let mut held_data = None;
-        let (mut time, mut late_grants) = (TimeKeeper::default(), 0);
+        let (mut held_data, mut next_complaint) = (None, clock.now() + COMPLAINT_INTERVAL);
+        let mut lease = Lease {
+            join,
+            until: None,
+            length: LEASE,
+            serves: false,
+            time: TimeKeeper::default(),
+            late_grants: 0,
+        };
         loop {
             keeper.follow_seats();
             if held_data.is_none() {
                 held_data = group::holds_data(&self.env).await.ok();
             }
-            let faults = join.drive_faults;
+            let faults = lease.join.drive_faults;
             if !self.env.planted(Bug::UnreportedDrive) {
-                join = join.with_capacity(self.env.media().capacity());
+                lease.join = lease.join.with_capacity(self.env.media().capacity());
             }
-            if join.drive_faults != faults {
+            if lease.join.drive_faults != faults {
                 // Each replica here is resumed or resynced then, an idle one too. That finds those on the drive.
                 tracing::warn!("this engine has lost a drive, and joins its system again");
-                join.life = new_uuid(&self.env);
-                own.tell(Order::Live { life: join.life }).await?;
-                lease = None;
+                self.begin_incarnation(&mut lease, &own).await?;
             }
             let mut asked = clock.now();
             let joined = match own.unreached().await {
                 Ok(unreached) => {
                     asked = clock.now();
                     let (epoch_us, revoked_us) = (host.time_us(), self.revocations.newest_us());
-                    let may_hold_data = held_data != Some(false) || serves;
+                    let may_hold_data = held_data != Some(false) || lease.serves;
                     let present =
-                        Present { join: join.clone(), epoch_us, revoked_us, unreached, may_hold_data };
-                    self.renew(&present, length).await
+                        Present { join: lease.join.clone(), epoch_us, revoked_us, unreached, may_hold_data };
+                    self.renew(&present, lease.length).await
                 }
                 // It says nothing, and is missed.
                 Err(refusal) => Err(refusal),
@@ -286,13 +299,12 @@ impl<E: Env> Links<E> {
                 return std::future::pending().await;
             }
             let is_replaced = joined.as_ref().is_err_and(|refusal| refusal.status == Status::STALE_HANDLE);
-            if (is_replaced || lease.is_some_and(|end| now >= end)) && !self.env.planted(Bug::ForgottenLease)
+            if (is_replaced || lease.until.is_some_and(|end| now >= end))
+                && !self.env.planted(Bug::ForgottenLease)
             {
                 // The others have gone on without it. An answer does not change that: it may be an old one.
                 tracing::warn!("this engine was cut off from its system, and joins it again");
-                join.life = new_uuid(&self.env);
-                own.tell(Order::Live { life: join.life }).await?;
-                lease = None;
+                self.begin_incarnation(&mut lease, &own).await?;
                 continue;
             }
             let pause = match joined {
@@ -300,7 +312,7 @@ impl<E: Env> Links<E> {
                     joined: Joined { epoch_us, held_us, revocations, has_to_stop },
                     lease_seconds,
                 }) => {
-                    length = lease_seconds.map_or(LEASE, Duration::from_secs);
+                    lease.length = lease_seconds.map_or(LEASE, Duration::from_secs);
                     if has_to_stop {
                         stopping::take_order(&self.env);
                     }
@@ -310,47 +322,57 @@ impl<E: Env> Links<E> {
                         continue;
                     }
                     let round_trip = now.since(asked).saturating_sub(Duration::from_micros(held_us));
-                    let until = asked + length;
-                    if now < until && (round_trip <= ROUND_TRIP_MAX || serves) {
-                        let (ahead, margin) =
-                            time.take(Reading { epoch_us, round_trip, arrived: now }, host.ahead());
-                        let margin = if self.env.has_defect(NO_MARGIN) { Margin::default() } else { margin };
-                        own.tell(Order::Clock { ahead, until: until.0, margin }).await?;
-                        late_grants = 0;
-                        lease = Some(until);
-                        if !serves {
-                            serves = self.serve().await;
-                            if serves {
-                                is_in.notify_one();
-                            }
-                        }
-                    } else if serves || late_grants < LATE_GRANTS_MAX || self.env.has_defect(FAR_MEMBER) {
-                        late_grants += 1;
+                    let until = asked + lease.length;
+                    if now < until && (round_trip <= ROUND_TRIP_MAX || lease.serves) {
+                        let reading = Reading { epoch_us, round_trip, arrived: now };
+                        self.take_lease(&mut lease, until, reading, (&host, &own), is_in).await?;
+                    } else if lease.serves
+                        || lease.late_grants < LATE_GRANTS_MAX
+                        || self.env.has_defect(FAR_MEMBER)
+                    {
+                        lease.late_grants += 1;
                     } else {
                         self.stay_out_while_far(round_trip, keeper).await;
-                        join.life = new_uuid(&self.env);
-                        own.tell(Order::Live { life: join.life }).await?;
-                        (lease, late_grants) = (None, 0);
+                        self.begin_incarnation(&mut lease, &own).await?;
+                        lease.late_grants = 0;
                     }
                     // It had to open pools, for instance, or somebody was slow.
-                    if lease.is_some() { JOIN_INTERVAL } else { Duration::ZERO }
+                    if lease.until.is_some() { JOIN_INTERVAL } else { Duration::ZERO }
                 }
-                Err(refusal) if matches!(refusal.status, Status::EXISTS | MISFIT) => {
-                    tracing::error!(error = refusal.message, "the system does not take this engine");
-                    return Err(refusal);
-                }
-                Err(refusal) => {
-                    let is_unwanted = matches!(refusal.status, Status::NOT_PERMITTED | Status::MEDIA_FAILED);
-                    if now >= next_complaint {
-                        let error = refusal.message;
-                        tracing::warn!(error, "this engine cannot join its system; it tries again");
-                        next_complaint = now + COMPLAINT_INTERVAL;
-                    }
-                    if is_unwanted { JOIN_INTERVAL } else { JOIN_AGAIN }
-                }
+                Err(refusal) => pause_after(refusal, now, &mut next_complaint)?,
             };
             clock.sleep_until(clock.now() + pause).await;
         }
+    }
+
+    /// Gives this engine a new incarnation, which has no lease.
+    async fn begin_incarnation(&self, lease: &mut Lease, own: &Targets<E>) -> Result<(), Refusal> {
+        lease.join.life = new_uuid(&self.env);
+        own.tell(Order::Live { life: lease.join.life }).await?;
+        lease.until = None;
+        Ok(())
+    }
+
+    /// Gives all targets the leader's time and a lease. They begin to serve, unless they do.
+    async fn take_lease(
+        &self,
+        lease: &mut Lease,
+        until: Time,
+        reading: Reading,
+        (host, own): (&Host<E>, &Targets<E>),
+        is_in: &Notify,
+    ) -> Result<(), Refusal> {
+        let (ahead, margin) = lease.time.take(reading, host.ahead());
+        let margin = if self.env.has_defect(NO_MARGIN) { Margin::default() } else { margin };
+        own.tell(Order::Clock { ahead, until: until.0, margin }).await?;
+        (lease.until, lease.late_grants) = (Some(until), 0);
+        if !lease.serves {
+            lease.serves = self.serve().await;
+            if lease.serves {
+                is_in.notify_one();
+            }
+        }
+        Ok(())
     }
 
     /// Lets the leader miss this engine, so that its copies serve. Returns when the leader is near enough to set the clock by.
@@ -418,6 +440,21 @@ impl<E: Env> Links<E> {
         }
         own.tell(Order::Serve).await.is_ok()
     }
+}
+
+/// How long an engine waits after the leader has refused it a lease. An error: it gives up.
+fn pause_after(refusal: Refusal, now: Time, next_complaint: &mut Time) -> Result<Duration, Refusal> {
+    if matches!(refusal.status, Status::EXISTS | MISFIT) {
+        tracing::error!(error = refusal.message, "the system does not take this engine");
+        return Err(refusal);
+    }
+    let is_unwanted = matches!(refusal.status, Status::NOT_PERMITTED | Status::MEDIA_FAILED);
+    if now >= *next_complaint {
+        let error = refusal.message;
+        tracing::warn!(error, "this engine cannot join its system; it tries again");
+        *next_complaint = now + COMPLAINT_INTERVAL;
+    }
+    Ok(if is_unwanted { JOIN_INTERVAL } else { JOIN_AGAIN })
 }
 
 impl<E: Env> System<E> {
