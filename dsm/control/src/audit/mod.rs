@@ -231,6 +231,7 @@ impl<E: Env> Audited<E> {
             None if is_denied && !is_first_try() => (Kind::Denial, self.describe(service, ask)),
             None => return,
         };
+        assert!(kind != Kind::Change || record.begun.is_some(), "a change is in the log before it is made");
         match result {
             Ok(reply) if requests::is_declined(self.module, ask, reply) => {
                 record.outcome = Outcome::Unchanged

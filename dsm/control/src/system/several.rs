@@ -208,6 +208,7 @@ impl<E: Env> Links<E> {
             self.engines.lead(session.term());
             match System::load(&self.env, config, &self.engines, &session).await {
                 Ok(system) => {
+                    assert!(desk.system().is_none(), "the services of an earlier session have ended");
                     desk.set(Some(system.clone()));
                     system.work_in_background();
                     system.steering.planner.steer_soon();
@@ -367,6 +368,7 @@ impl<E: Env> Links<E> {
         own.tell(Order::Clock { ahead, until: until.0, margin }).await?;
         (lease.until, lease.late_grants) = (Some(until), 0);
         if !lease.serves {
+            assert!(host.ahead() > 0, "an engine has the time of the leader before it serves");
             lease.serves = self.serve().await;
             if lease.serves {
                 is_in.notify_one();

@@ -386,6 +386,7 @@ impl<E: Env> Member<E> {
         let (mut batches, mut own, mut weight) = (Vec::new(), None, 0);
         let state = self.group.state.borrow().clone();
         let mut has_changed_members = false;
+        assert!(entries[0].index > state.applied(), "an entry is applied once");
         for entry in entries {
             match entry.entry_type() {
                 EntryType::EntryNormal if entry.data.is_empty() => {}
@@ -536,6 +537,10 @@ impl<E: Env> Member<E> {
             assert!(
                 before < term || self.group.env.planted(Bug::RenewedSession),
                 "a second session in term {term}"
+            );
+            assert!(
+                self.group.open.borrow().is_empty() && self.group.proposals.borrow().is_empty(),
+                "a session begins without changes of an earlier one"
             );
             tracing::info!(replica = self.group.replica, term, "this replica leads the metadata");
             self.log.set_snapshot(None);

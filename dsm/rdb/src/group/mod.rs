@@ -581,6 +581,10 @@ impl<E: Env> Session<E> {
             self.check()?;
             let is_confirmed = group.confirmed.get() >= asked || group.env.planted(Bug::ForgottenLeader);
             if group.applied.get() >= submitted && is_confirmed {
+                debug_assert!(
+                    group.open.borrow().values().all(|(number, _)| *number > submitted),
+                    "all that was submitted before is applied"
+                );
                 return Ok(());
             }
             group.changed.notified().await;

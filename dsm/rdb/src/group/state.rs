@@ -95,6 +95,11 @@ impl<E: Env> State<E> {
 
     /// Makes the changes of all entries up to `applied`.
     pub fn apply(&self, batches: &[(Uuid, Batch)], applied: u64) -> Result<Sealed, Error> {
+        assert!(
+            applied >= self.applied.get(),
+            "the applied index never falls: {applied} after {}",
+            self.applied.get()
+        );
         let mut changes = Vec::new();
         for (pool, batch) in batches {
             for (table, key, value) in &batch.changes {

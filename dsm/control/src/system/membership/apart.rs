@@ -103,8 +103,12 @@ impl<E: Env> Membership<E> {
         let has_to_wait = !is_in(rank) && others.iter().any(|other| is_in(*other));
         let is_left_out = || {
             let pairs = said.pairs.iter().filter(counts).copied().collect();
-            left_out(&pairs, |rank| (!is_in(rank), rank != self.service.leadership.config.rank))
-                .contains(&rank)
+            let out = left_out(&pairs, |rank| (!is_in(rank), rank != self.service.leadership.config.rank));
+            debug_assert!(
+                pairs.iter().all(|(one, other)| out.contains(one) || out.contains(other)),
+                "of two engines that do not reach each other one stays out"
+            );
+            out.contains(&rank)
         };
         let stays_out = match is_new {
             true => !is_in(rank) && apart.contains(&rank),

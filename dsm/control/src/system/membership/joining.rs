@@ -128,6 +128,10 @@ impl<E: Env> Membership<E> {
         let now = self.service.env.clock().now();
         let held_us = now.since(arrived).as_micros() as u64;
         let revocations = self.keys.revocations_after(*revoked_us);
+        assert!(
+            self.service.leadership.session.as_ref().is_none_or(|session| !session.is_over()),
+            "only an engine that still leads gives a lease"
+        );
         let joined = Joined {
             epoch_us: time_us(now, self.service.time.ahead.get()),
             held_us,

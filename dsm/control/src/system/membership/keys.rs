@@ -144,6 +144,10 @@ impl<E: Env> Keys<E> {
         self.register.note_user(&UserEntry { uid: request.uid, revoked, revoked_until_us, ..known })?;
         {
             let revocations = &mut self.revocations.borrow_mut();
+            debug_assert!(
+                revocations.keys().all(|earlier| *earlier < until_us),
+                "the times of revocations grow"
+            );
             revocations.retain(|_, uid| *uid != request.uid);
             revocations.insert(until_us, request.uid);
         }

@@ -104,7 +104,12 @@ impl<E: Env> Membership<E> {
 
     /// Goes on without an engine that serves nobody.
     fn go_on_without(&self, rank: u32, has_stopped: bool) {
-        self.roster.engines.borrow_mut().remove(&rank);
+        let heard = self.roster.engines.borrow_mut().remove(&rank).map(|member| member.heard);
+        let (now, bound) = (self.service.env.clock().now(), self.roster.timeout.bound());
+        assert!(
+            has_stopped || heard.is_none_or(|heard| now.since(heard) > bound),
+            "the system goes on without engine {rank} only after the end of its lease"
+        );
         self.service.reach.lose(rank);
         self.roster.gone.borrow_mut().insert(rank, has_stopped);
         let (is_excluded, is_apart) =

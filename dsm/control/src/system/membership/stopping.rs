@@ -106,7 +106,14 @@ impl<E: Env> Maintenance<E> {
             if !request.force {
                 self.check_dispensable_now(&running.clone().map(|(rank, _)| rank).collect())?;
             }
-            running.into_iter().try_for_each(|(rank, life)| self.register.note_stop(rank, life))
+            for (rank, life) in running {
+                self.register.note_stop(rank, life)?;
+                assert!(
+                    self.roster.has_to_stop(rank, life),
+                    "an engine counts as stopped as soon as its stop is accepted"
+                );
+            }
+            Ok(())
         })
     }
 

@@ -6,7 +6,7 @@
 //! * The pool counts as growing while one is removed. So the engine gets neither a share nor a replica of it meanwhile.
 //! * A share that its engine knows as complete stays: the metadata may have gone back.
 
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
 use daos_dsm::{
     pool_map::TargetId,
@@ -58,11 +58,11 @@ impl<E: Env> Provisioner<E> {
             let noted = self.register.with_earlier(pool.uuid, Vec::new()).unwrap_or_default();
             for there in noted.chunk_by(|one, other| one.rank == other.rank) {
                 if self.is_due(&pool, there[0].rank) {
-                    self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+                    self.accounts.begin_growth(pool.uuid);
                     if self.remove_leftover(&pool, there).await.is_ok() {
                         self.cleared.borrow_mut().insert((pool.uuid, there[0].rank));
                     }
-                    self.accounts.growing.borrow_mut().remove(&pool.uuid);
+                    self.accounts.end_growth(pool.uuid);
                 }
             }
         }
@@ -82,7 +82,14 @@ impl<E: Env> Provisioner<E> {
         // A former leader may not know that the pool has grown.
         pool.rdb.settled().await?;
         match self.service.reach.ask_inventory(there[0].rank, InventoryOrder::IfComplete(pool.uuid)).await? {
-            Answer::Pools(complete) if complete.is_empty() => self.remove_from(pool.uuid, there).await,
+            Answer::Pools(complete) if complete.is_empty() => {
+                let has_share = pool.tables.borrow().map.targets_of(there[0].rank).next().is_some();
+                assert!(
+                    !has_share && !pool.has_table(),
+                    "an engine gets no share or replica while its leftover is removed"
+                );
+                self.remove_from(pool.uuid, there).await
+            }
             _ => Ok(()),
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! * The vpools of a level are as large as the pool's others. They get their rows in one step, and no further ones follow.
 
-use std::{cmp::Reverse, collections::BTreeMap, rc::Rc};
+use std::{cmp::Reverse, rc::Rc};
 
 use daos_dsm::{
     pool_map::{NewTarget, TargetId},
@@ -49,7 +49,7 @@ impl<E: Env> Provisioner<E> {
             self.steering.planner.steer_soon();
         }
         self.accounts.unless_growing(pool.uuid)?;
-        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        self.accounts.begin_growth(pool.uuid);
         let made = async {
             self.steering.strays.remove_strays(pool).await?;
             let each = pool.tables.borrow().vpool_bytes();
@@ -57,7 +57,7 @@ impl<E: Env> Provisioner<E> {
             self.add_vpools(pool, &self.vpools_of_level(pool, level)?, make).await
         };
         let made = made.await;
-        self.accounts.growing.borrow_mut().remove(&pool.uuid);
+        self.accounts.end_growth(pool.uuid);
         made.inspect(
             |()| tracing::info!(pool = %pool.uuid, level, "a pool has got vpools with more replicas"),
         )

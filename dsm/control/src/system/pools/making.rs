@@ -377,7 +377,7 @@ impl<E: Env> Provisioner<E> {
             );
             return Err(Refusal::new(Status::NO_SPACE, text));
         };
-        let storages = self.register.engines()?;
+        let (storages, first) = (self.register.engines()?, pool.tables.borrow().rows.len() as u32);
         self.number(&mut rows);
         self.steering.strays.note_strays(pool, &mut rows).await?;
         self.register.note_targets(&map).await?;
@@ -390,7 +390,11 @@ impl<E: Env> Provisioner<E> {
         }
         let bytes = pool.tables.borrow().record.bytes + replica_bytes * new.len() as u64;
         self.steering.strays.take_strays_in(pool, &mut rows);
-        let first = pool.tables.borrow().rows.len() as u32;
+        assert_eq!(
+            pool.tables.borrow().rows.len() as u32,
+            first,
+            "new vpools get the rows of the ordinals that they were made with"
+        );
         pool.apply(
             &Command::Grow { map: extended(pool, new)?, bytes, rows },
             &self.service.leadership.config.limits,

@@ -70,6 +70,10 @@ impl<E: Env> System<E> {
                 return Err(Refusal::new(Status::EXISTS, text));
             }
         }
+        assert!(
+            service.pools.broken.borrow().contains_key(&uuid) && service.pools.unless_busy(uuid).is_err(),
+            "a pool counts as broken and busy until it serves"
+        );
         tracing::info!(pool = %uuid, "the pool has opened, and is served");
         service.add_late(pool);
         Ok(())

@@ -49,7 +49,7 @@ impl<E: Env> Provisioner<E> {
             pool: pool.uuid,
             bytes: bytes / pool.tables.borrow().map.targets().len() as u64,
         };
-        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        self.accounts.begin_growth(pool.uuid);
         let told = async {
             pool.rdb.settled().await?;
             pool.targets().tell_those_there(order).await.map_err(|Refusal { status, message }| {
@@ -60,7 +60,8 @@ impl<E: Env> Provisioner<E> {
             })
         };
         let told = told.await;
-        self.accounts.growing.borrow_mut().remove(&pool.uuid);
+        assert_eq!(entry(&pool).bytes, resized.bytes, "a pool keeps its size while targets are told of it");
+        self.accounts.end_growth(pool.uuid);
         told.map(|_| resized)
     }
 

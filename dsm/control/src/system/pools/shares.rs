@@ -135,9 +135,9 @@ impl<E: Env> Provisioner<E> {
         let pool = self.service.pools.named(&request.pool)?;
         self.service.pools.unless_busy(pool.uuid)?;
         self.accounts.unless_growing(pool.uuid)?;
-        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        self.accounts.begin_growth(pool.uuid);
         let grown = self.grow(&pool, &request.ranks).await;
-        self.accounts.growing.borrow_mut().remove(&pool.uuid);
+        self.accounts.end_growth(pool.uuid);
         grown.map(|()| entry(&pool))
     }
 
@@ -165,7 +165,7 @@ impl<E: Env> Provisioner<E> {
             reserved.keys().map(join).collect()
         };
         let begun = joins();
-        self.accounts.growing.borrow_mut().insert(pool.uuid, reserved.clone());
+        self.accounts.reserve_for_growth(pool.uuid, reserved.clone());
         let create = further_share(pool, each).await?;
         let mut map = before;
         map.extend(&new)?;
@@ -178,6 +178,11 @@ impl<E: Env> Provisioner<E> {
         if joins() != begun {
             return Err(Refusal::new(Status::TRY_AGAIN, "an engine has started again meanwhile"));
         }
+        assert_eq!(
+            pool.tables.borrow().record.bytes,
+            bytes,
+            "the new shares are as large as the pool's others"
+        );
         // Others may have come and gone meanwhile.
         let mut map = pool.tables.borrow().map.clone();
         map.extend(&new)?;

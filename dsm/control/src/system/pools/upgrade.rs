@@ -4,7 +4,7 @@
 //!
 //! * A pool has its table, or none, from one change of the metadata on. Files move only after that, and each move can be repeated.
 
-use std::{collections::BTreeMap, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
 use daos_dsm::{
     pool_map::TargetId,
@@ -65,7 +65,7 @@ impl<E: Env> Provisioner<E> {
     /// The same for a pool without copies, while it serves.
     pub(super) async fn upgrade_pool(&self, pool: &Rc<PoolState<E>>, rd_fac: u8) -> Result<(), Refusal> {
         self.accounts.unless_growing(pool.uuid)?;
-        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        self.accounts.begin_growth(pool.uuid);
         let (targets, lives) = (pool.targets(), || {
             pool.targets().ranks().into_iter().map(|rank| self.roster.life_of(rank)).collect::<Vec<_>>()
         });
@@ -91,7 +91,7 @@ impl<E: Env> Provisioner<E> {
         if upgraded.is_err() && !before.contains(&None) {
             self.reopen(pool).await;
         }
-        self.accounts.growing.borrow_mut().remove(&pool.uuid);
+        self.accounts.end_growth(pool.uuid);
         upgraded
     }
 

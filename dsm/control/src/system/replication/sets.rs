@@ -94,12 +94,22 @@ impl<E: Env> ReplicaSets<E> {
                 continue;
             }
             let Some(mut row) = policy.apply(before, &event) else { continue };
+            assert!(row.revision > before.revision, "each change of {vpool} raises its revision: {event:?}");
             if row.primary().is_none() && self.service.env.planted(Bug::StaleHeir) {
                 let stale = row.replicas.iter_mut().filter(|replica| replica.state == State::Stale);
                 stale.for_each(|replica| replica.state = State::Former);
             }
             tracing::debug!(%vpool, ?event, ?row, "a vpool changes");
             if let (Event::Appoint { .. }, Some(primary)) = (&event, row.primary()) {
+                assert!(
+                    before.primary().is_none() && primary.number > before.revision,
+                    "a term of {vpool} begins after the last one has ended, with a higher number"
+                );
+                assert_eq!(
+                    self.roster.life_of(primary.engine),
+                    Some(primary.life),
+                    "a term of {vpool} goes to an incarnation that has joined"
+                );
                 let mut progress = self.tracker.progress(vpool);
                 if std::mem::take(&mut progress.has_closed_cleanly) {
                     progress.clean_term = primary.number;

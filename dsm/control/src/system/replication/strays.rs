@@ -6,7 +6,7 @@
 //! * A term that serves has a higher number than the strays of its vpool. Metadata that has gone back tells them apart by that.
 //! * Strays are removed only by who has marked the pool as growing.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::rc::Rc;
 
 use daos_dsm::rpc::hosting::{HostOrder, VpoolName};
 use daos_xstream::{Class, Env, Spawn, join_all, race, rpc::Status};
@@ -30,6 +30,10 @@ pub struct Strays<E: Env> {
 impl<E: Env> Strays<E> {
     /// Records the replicas of these rows, which are to follow the pool's last one.
     pub async fn note_strays(&self, pool: &PoolState<E>, rows: &mut [Row]) -> Result<(), Refusal> {
+        assert!(
+            self.accounts.is_growing(pool.uuid),
+            "strays are made only while their pool is marked as growing"
+        );
         let (first, mut added) = (pool.tables.borrow().rows.len() as u32, Vec::new());
         for (ordinal, row) in (first..).zip(rows) {
             for (number, replica) in (row.revision..).zip(&row.replicas) {
@@ -62,6 +66,10 @@ impl<E: Env> Strays<E> {
 
     /// Removes the strays on engines that run, as far as their disks let them.
     pub async fn remove_strays(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
+        assert!(
+            self.accounts.is_growing(pool.uuid),
+            "strays are removed only while their pool is marked as growing"
+        );
         let remove = async |(ordinal, stray): (u32, Replica)| {
             let host = self.hosts.host_of(VpoolName { pool: pool.uuid, ordinal }, &stray);
             match self.service.reach.ask_host(host, HostOrder::Remove).await {
@@ -86,12 +94,12 @@ impl<E: Env> Strays<E> {
         if self.reachable_strays(pool).is_empty() || self.accounts.unless_growing(pool.uuid).is_err() {
             return;
         }
-        self.accounts.growing.borrow_mut().insert(pool.uuid, BTreeMap::new());
+        self.accounts.begin_growth(pool.uuid);
         let (strays, pool) = (self.clone(), pool.clone());
         self.service.env.scheduler().spawn(Class::Service, "remove strays", async move {
             // The planner begins again for what is left.
             let _ = race(strays.service.leadership.over(), strays.remove_strays(&pool)).await;
-            strays.accounts.growing.borrow_mut().remove(&pool.uuid);
+            strays.accounts.end_growth(pool.uuid);
         });
     }
 }

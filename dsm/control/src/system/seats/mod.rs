@@ -249,6 +249,10 @@ impl<E: Env> Seats<E> {
         let seconds = self.service.env.clock().wall().0 / 1_000_000_000;
         contacts.version = last + 1 + (seconds.saturating_sub(last >> 16) << 16);
         contacts.seats.sort_by_key(|seat| seat.rank);
+        assert!(
+            contacts.seats.is_sorted_by(|one, next| one.rank < next.rank),
+            "an engine has one seat at most"
+        );
         record.lives.retain(|rank, _| contacts.seat(*rank).is_some());
         let mut batch = Batch::default();
         batch.put(Table::Main, KEY.to_vec(), encode(&record));

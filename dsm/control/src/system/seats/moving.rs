@@ -74,7 +74,14 @@ impl<E: Env> Seats<E> {
                 record.contacts.seats.retain(|seat| record.wanted.contains(&seat.rank));
             }
             Step::Change(change) => session.change(change)?,
-            Step::Delete(rank) => record.contacts.seats.retain(|seat| seat.rank != rank),
+            Step::Delete(rank) => {
+                let replica = record.contacts.seat(rank).and_then(|seat| seat.replica);
+                assert!(
+                    replica.is_none_or(|replica| !session.voters().contains(&replica)),
+                    "a voter keeps its seat"
+                );
+                record.contacts.seats.retain(|seat| seat.rank != rank);
+            }
             Step::Resign(wanted) => {
                 let founders = self.running_founders(session, &record);
                 heirs = if founders.is_empty() {

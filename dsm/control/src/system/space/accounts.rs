@@ -1,4 +1,8 @@
 //! The space that engines offer, and that pools take of it.
+//!
+//! # Invariants
+//!
+//! * One task at a time has a pool marked as growing. Only that task changes the pool's size, adds vpools, or removes strays and leftovers.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
@@ -18,7 +22,7 @@ pub struct Accounts<E: Env> {
     register: Rc<Register<E>>,
     roster: Rc<Roster<E>>,
     /// Pools that grow, and the bytes that their new targets take, by rank.
-    pub growing: RefCell<BTreeMap<Uuid, BTreeMap<u32, u64>>>,
+    growing: RefCell<BTreeMap<Uuid, BTreeMap<u32, u64>>>,
 }
 
 impl<E: Env> Accounts<E> {
@@ -108,9 +112,30 @@ impl<E: Env> Accounts<E> {
         Room { bytes, storage_bytes: taken.get(&rank).copied().unwrap_or_default(), copies }
     }
 
+    /// Marks a pool as growing. The caller has asked [`unless_growing`](Self::unless_growing), and has not waited since.
+    pub fn begin_growth(&self, pool: Uuid) {
+        let before = self.growing.borrow_mut().insert(pool, BTreeMap::new());
+        assert!(before.is_none(), "one task at a time grows pool {pool}");
+    }
+
+    /// Reserves bytes on engines, by rank, until the growth ends.
+    pub fn reserve_for_growth(&self, pool: Uuid, bytes: BTreeMap<u32, u64>) {
+        let before = self.growing.borrow_mut().insert(pool, bytes);
+        assert!(before.is_some(), "pool {pool} is marked as growing before it reserves room");
+    }
+
+    pub fn end_growth(&self, pool: Uuid) {
+        let before = self.growing.borrow_mut().remove(&pool);
+        assert!(before.is_some(), "pool {pool} stays marked as growing until its task ends");
+    }
+
+    pub fn is_growing(&self, pool: Uuid) -> bool {
+        self.growing.borrow().contains_key(&pool)
+    }
+
     /// Refuses, for now, to change a pool that is growing.
     pub fn unless_growing(&self, pool: Uuid) -> Result<(), Refusal> {
-        match self.growing.borrow().contains_key(&pool) {
+        match self.is_growing(pool) {
             true => Err(Refusal::new(Status::TRY_AGAIN, "the pool is growing")),
             false => Ok(()),
         }

@@ -113,6 +113,7 @@ impl<E: Env> Clocks<E> {
         let ceiling_ms = seen_ms + if env.has_defect(NO_CEILING) { 0 } else { CEILING_MS };
         let (first_ms, entry) = rules::start(seen_ms, ceiling_ms, offset_ms, wall_ms);
         self.service.time.ahead.set(ahead_for(env.clock().now(), first_ms, newest));
+        assert!(self.service.time.epoch_ms() >= seen_ms, "a start moves epochs only ahead");
         if let Some(mut entry) = entry {
             // Without a record, a long pause may be one in which the system was only idle. Leaders of release 0.2.0 keep none.
             let is_kept = self.service.leadership.session.is_none()
