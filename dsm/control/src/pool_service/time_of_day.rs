@@ -1,4 +1,4 @@
-//! The system's time of day, as pools and containers use it. `system/clocks` keeps it.
+//! The system's time of day, as pools and containers use it. `system/time/clocks` keeps it.
 
 use std::{
     cell::{Cell, RefCell},
