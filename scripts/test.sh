@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Installs what is missing, builds, and runs the tests: scripts/test.sh [--quick | --full] [NAME ...]
 #
-#   --quick   only format, lints and the Rust tests
-#   --full    also all seeds and the long checks: soak, chaos, packages, the guide, programs on a mount, fuzzing, sanitizers
+#   --quick   only the linters and the Rust tests
+#   --full    also the linters, all seeds and the long checks: soak, chaos, packages, the guide, programs on a mount, fuzzing, sanitizers
 #   NAME      only the checks whose name contains it, such as sim, python or dsm/control
 #
 # It needs root, for mounts, namespaces and other users. docs/dev/testing.md says what is tested.
@@ -36,10 +36,7 @@ step() {
     echo "   ($((SECONDS - start)) s)"
 }
 
-step "format" cargo fmt --all --check
-step "layering" ci/layering.sh
-step "lints of Python and shell" ci/lint.sh
-step "clippy" cargo clippy --workspace --lib --bins --tests --examples --bench '*' --quiet -- -D warnings
+if [ "$extent" != default ]; then step "linters" ci/linters.sh; fi
 unset DAOS_PROGRAMS
 step "build" scripts/build.sh dev
 DAOS_PROGRAMS=$(scripts/build.sh dev)
