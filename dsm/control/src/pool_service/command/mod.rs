@@ -19,6 +19,7 @@
 //! * A command names all that it needs. It reads no clock and no random number: applied to the same state it gives the
 //!   same state, wherever. So commands can be the entries of a replicated log.
 //! * What a command changes is stored in one batch, and then changed in memory. If it cannot be stored nothing changes.
+//!   Only the close of a handle with a credit has two: the end of the credit comes first.
 //! * A command that was applied before succeeds again: the answer to its request may have been lost.
 
 use daos_dsm::{

@@ -1,7 +1,7 @@
 //! Commands that change hard quotas, debts, credits and budgets.
 
 use daos_dsm::rpc::quotas::{QuotaLimit, QuotaSubject};
-use daos_xstream::Env;
+use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
@@ -51,6 +51,11 @@ impl<E: Env> PoolState<E> {
         record: Option<CreditRecord>,
     ) -> Result<(), Refusal> {
         let Some(record) = record else { return self.end_credit(tables, handle) };
+        // Clients choose the UUIDs of handles. While the request waited, this one may have been closed and opened elsewhere.
+        let open = tables.info(self.uuid, handle)?;
+        if (open.container, open.uid) != (record.container, Some(record.uid)) {
+            return Err(Refusal::new(Status::BAD_HANDLE, "the container handle was closed meanwhile"));
+        }
         self.store(|batch| Book::put(handle, Some(record), batch))?;
         tables.credits.grant(handle, record);
         Ok(())

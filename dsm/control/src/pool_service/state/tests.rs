@@ -8,13 +8,13 @@ use daos_dsm::{
 };
 use daos_types::{Cookie, Epoch};
 use daos_vos::{MediaKind, PageCache, Pool, PoolOptions};
-use daos_xstream::Time;
+use daos_xstream::{Time, rpc::Status};
 use daos_xstream_sim::{Config, Loss, SimEnv, Simulation};
 use uuid::Uuid;
 
 use super::PoolState;
 use crate::{
-    pool_service::Reach,
+    pool_service::{Limits, Reach, command::Command, credits::CreditRecord},
     rdb::{
         Batch, Rdb, Table,
         records::{self, ContainerRecord, HandleFlags, HandleRecord, Kind, PoolHandleRecord, PoolRecord},
@@ -153,6 +153,29 @@ fn a_pool_is_opened_in_one_pass() {
         });
         run.expect("ends");
     }
+}
+
+/// A handle was closed while its request for a credit waited, and its UUID was opened on another container. The credit was booked on
+/// the first one, and its end took bytes off the sum of the second.
+#[test]
+fn a_credit_is_booked_only_on_the_container_and_user_of_its_handle() {
+    let sim = Simulation::new(1, Config::default());
+    let run = sim.block_on(&sim.add_node(1), |env| async move {
+        let vpool = vpool_of(&env, 3).await;
+        let (rdb, reach) = (Rdb::open(&vpool).expect("a store"), Reach::new(&env, 0, None));
+        let state = PoolState::load(Uuid::from_u128(1), rdb, reach, Time(0)).await.expect("loaded");
+        let grant = |container, uid| {
+            let record = Some(CreditRecord { container, uid, bytes: 1 << 20, number: 1 });
+            let applied = state.apply(&Command::Credit { handle: handle(1), record }, &Limits::default());
+            applied.map(drop).map_err(|refusal| refusal.status)
+        };
+        assert_eq!(grant(container(2), 1), Err(Status::BAD_HANDLE));
+        assert_eq!(grant(container(1), 2), Err(Status::BAD_HANDLE));
+        assert_eq!(state.tables.borrow().credits.bytes_of(handle(1)), 0);
+        assert_eq!(grant(container(1), 1), Ok(()));
+        assert_eq!(state.tables.borrow().credits.of_container(container(1)), 1 << 20);
+    });
+    run.expect("ends");
 }
 
 /// Budgets have all attributes read when a pool is opened. A damaged one then kept the whole pool from opening.
