@@ -130,12 +130,19 @@ impl<E: Env> VpoolTable<E> {
         uuid: Uuid,
         work: impl Future<Output = Result<(), Refusal>>,
     ) -> Result<(), Refusal> {
-        if !self.opening.borrow_mut().insert(uuid) {
-            return Err(Refusal::new(Status::TRY_AGAIN, "the pool is being made or opened"));
-        }
+        self.unless_opening(uuid)?;
+        self.opening.borrow_mut().insert(uuid);
         let done = work.await;
         self.opening.borrow_mut().remove(&uuid);
         done
+    }
+
+    /// Refuses while [such work](Self::one_at_a_time) is under way for this pool.
+    pub fn unless_opening(&self, uuid: Uuid) -> Result<(), Refusal> {
+        match self.opening.borrow().contains(&uuid) {
+            true => Err(Refusal::new(Status::TRY_AGAIN, "the pool is being made or opened")),
+            false => Ok(()),
+        }
     }
 
     /// The map of a pool, in a system of several engines, once the vpool is open and the services have sent it.

@@ -74,9 +74,7 @@ impl<E: Env> Target<E> {
 
     /// Lets go of a pool: of its handles first.
     pub(super) async fn pool_close(&self, uuid: Uuid) -> Result<(), Refusal> {
-        if self.pools.opening.borrow().contains(&uuid) {
-            return Err(Refusal::new(Status::TRY_AGAIN, "the pool is being made or opened"));
-        }
+        self.pools.unless_opening(uuid)?;
         let handles: Vec<_> = self.handles.matching(|handle| handle.pool == uuid);
         match self.pools.check_mapped(uuid) {
             Ok(()) => handles.into_iter().for_each(|handle| self.handles.revoke(handle)),
@@ -109,6 +107,8 @@ impl<E: Env> Target<E> {
 
     /// The same, whatever its transactions are at: all vpools of the pool close.
     pub(super) async fn pool_vacate(&self, uuid: Uuid) -> Result<(), Refusal> {
+        // A refusal must change nothing: an open vpool that counts as suspended would be opened a second time.
+        self.pools.unless_opening(uuid)?;
         self.pools.suspended.borrow_mut().insert(uuid);
         self.handles
             .matching(|handle| handle.pool == uuid)

@@ -6,14 +6,15 @@ use daos_dsm::rpc::{
     control::{History, PropertiesSet},
     members::MemberState,
     object::ReadRecord,
+    target::Order,
 };
 use daos_dsm_service::Host;
 use daos_types::Epoch;
-use daos_xstream::{Bug, Clock, Env, join_all, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, both, join_all, rpc::Status};
 use daos_xstream_sim::Loss;
 
 use crate::{
-    common::{at, kv, name},
+    common::{Cluster, at, kv, name},
     settled::slow,
     several::{Engines, make, open, put},
 };
@@ -91,4 +92,24 @@ fn stays_open(seed: u64, bug: Option<Bug>) -> bool {
 fn a_pool_may_be_destroyed_while_an_engine_is_taken_in() {
     let telling = (0..60).find(|seed| stays_open(*seed, Some(Bug::HastyRemoval)));
     assert!((0..4).chain([telling.expect("the check sees nothing")]).all(|seed| !stays_open(seed, None)));
+}
+
+/// The order to vacate a pool was refused during a recovery, and left the open vpool marked as suspended. The leader then had it
+/// opened again, beside itself. A late order to make the pool keeps it as busy as a recovery does.
+#[test]
+fn a_vpool_that_refuses_to_be_vacated_is_not_opened_twice() {
+    let cluster = Cluster::with(1, slow());
+    cluster.run(&cluster.client(), |client| async move { client.make().await });
+    let run = cluster.sim.block_on(&cluster.engine, async |env| {
+        let host = Host::of(&env).await;
+        let pool = host.target().pools()[0];
+        let late = Order::PoolCreateShared { pool, bytes: 32 << 20, log_bytes: 4 << 20 };
+        let (made, vacated) = both(host.obey(late), host.obey(Order::PoolVacate { pool })).await;
+        assert!(made.is_err());
+        assert_eq!(vacated.expect_err("it is busy").status, Status::TRY_AGAIN);
+        let before = env.clock().now();
+        host.obey(Order::PoolOpen { pool }).await.expect("it is open");
+        assert_eq!(env.clock().now(), before, "its files were read again");
+    });
+    run.expect("it ends");
 }
