@@ -9,7 +9,7 @@
 //! * [`client`]: pools, containers and objects as callers see them.
 //! * [`rpc`]: what travels between the halves, parsed so that what exists is valid.
 //!
-//! The service half is the crate `daos-dsm-service`.
+//! The service half is the crates `daos-dsm-base`, `daos-dsm-rdb`, `daos-dsm-target` and `daos-dsm-control`.
 //!
 //! # Invariants
 //!

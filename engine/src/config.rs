@@ -15,7 +15,7 @@ use std::{
     path::PathBuf,
 };
 
-use daos_dsm_service::ScrubConfig;
+use daos_dsm_target::ScrubConfig;
 use daos_types::show_size;
 use daos_xstream_secure::BulkEncryption;
 

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos_dsm_service::{FindingKind, Host, MirrorLag, ScrubUsage, SystemUsage};
+use daos_dsm_control::{FindingKind, MirrorLag, SystemUsage};
+use daos_dsm_target::{Host, ScrubUsage};
 use daos_vos::CacheUsage;
 use daos_xstream::{
     Class, Clock, CoreId, CounterKind, Env, Fabric, Spawn,

@@ -22,7 +22,7 @@ use std::{
 
 use anyhow::Context;
 use daos_dsm::access::Revocations;
-use daos_dsm_service::Audit;
+use daos_dsm_control::Audit;
 use daos_xstream::{
     Address, Class, Clock, CoreId, Credentials, Either, Env, Fabric, Rng, Spawn, race,
     rpc::{
@@ -282,7 +282,7 @@ impl Node {
             env.scheduler().spawn(Class::Service, "await an order to stop", async move {
                 daos_engine_control::stop_ordered(&own).await;
                 tracing::info!("an administrator stops this engine");
-                own.clock().sleep_until(own.clock().now() + daos_dsm_service::STOP_GRACE).await;
+                own.clock().sleep_until(own.clock().now() + daos_dsm_control::STOP_GRACE).await;
                 node.0.shutdown.request();
             });
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use daos_dsm::{access::Revocations, rpc::contacts::ContactBook};
-use daos_dsm_service::{ServiceConfig, SystemConfig};
+use daos_dsm_control::{ServiceConfig, SystemConfig};
 use daos_engine_control as control;
 use daos_types::show_size;
 use daos_xstream::{

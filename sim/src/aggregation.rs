@@ -7,7 +7,7 @@
 
 use std::{cell::Cell, rc::Weak, time::Duration};
 
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 use daos_types::{Epoch, EpochRange};
 use daos_vos::Error;
 use daos_xstream::{Bug, Clock, Env, Rng};

@@ -1,6 +1,6 @@
 //! Bugs that are planted, to see that the checks notice them.
 
-use daos_dsm_service::quota_canaries::{FORGOTTEN_LOAN, FREE_REMOVAL};
+use daos_dsm_base::quota_canaries::{FORGOTTEN_LOAN, FREE_REMOVAL};
 use daos_xstream::{
     Bug,
     Defect::{self, Listed},

@@ -19,7 +19,7 @@ use daos_dsm::{
         object::{EPOCH_NOW, ReadRecord, UpdateRecord, flags},
     },
 };
-use daos_dsm_service::{
+use daos_dsm_control::{
     ServiceConfig,
     clock_canaries::{COUNTED_GAP, LEADERS_CLOCK, LOW_REVOCATION, NO_CEILING, STUCK_SCHEDULE},
 };

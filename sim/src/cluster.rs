@@ -17,7 +17,9 @@ use daos_dsm::{
         sizes::PoolSize,
     },
 };
-use daos_dsm_service::{Host, Limits, OpenFileLimits, Refusal, ScrubConfig, ServiceConfig, SystemConfig};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_control::{Limits, ServiceConfig, SystemConfig};
+use daos_dsm_target::{Host, OpenFileLimits, ScrubConfig};
 use daos_vos::{MediaKind, ScrubRate};
 use daos_xstream::{
     Env,

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm_service::{Host, is_block_tier, is_heap};
+use daos_dsm_target::{Host, is_block_tier, is_heap};
 use daos_xstream::{BLOCK_BYTES, Env};
 use daos_xstream_sim::{Loss, SimEnv, Stopped};
 

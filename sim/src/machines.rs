@@ -10,7 +10,11 @@ use std::{
 
 use daos_drives::{Manager, simulated::SimDrive};
 use daos_dsm::{pool_map::TargetId, rpc::hosting::VpoolName};
-use daos_dsm_service::{Mirror, MirrorNews, Refusal, Replicas, Replication, ServiceConfig, Work};
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::mirroring::{Mirror, MirrorNews, Replicas, Replication, Work},
+};
+use daos_dsm_control::ServiceConfig;
 use daos_xstream::{CoreId, Env, rpc::Endpoint};
 use daos_xstream_sim::{Node, SimEnv};
 use uuid::Uuid;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use daos_dsm_service::quota_canaries::{FORGOTTEN_LOAN, FREE_REMOVAL};
+use daos_dsm_base::quota_canaries::{FORGOTTEN_LOAN, FREE_REMOVAL};
 use daos_dsr::class::class_by_name;
 use daos_types::ObjectClass;
 use daos_xstream::{

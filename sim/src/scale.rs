@@ -19,7 +19,8 @@ use daos_dsm::{
         target::{Answer, Held, Order, Space},
     },
 };
-use daos_dsm_service::{Engines, ServiceConfig};
+use daos_dsm_base::engines::Engines;
+use daos_dsm_control::ServiceConfig;
 use daos_types::Epoch;
 use daos_xstream::{
     Address, Class, Clock, CoreId, Env, Rng, Spawn,

@@ -3,7 +3,8 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::target::Order;
-use daos_dsm_service::{Host, Refusal};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::Host;
 use daos_xstream::{Clock, Env};
 use daos_xstream_sim::SimEnv;
 

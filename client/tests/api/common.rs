@@ -3,7 +3,7 @@
 use std::{cell::Cell, future::Future};
 
 use daos::{Client, ClientConfig, Container, FormatOptions, Identity, OpenOptions, PoolSpec};
-use daos_dsm_service::ServiceConfig;
+use daos_dsm_control::ServiceConfig;
 use daos_xstream::rpc::{Endpoint, EndpointConfig};
 use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 

@@ -7,7 +7,7 @@ use daos::{
     class::class_by_name,
     fs::{Attributes, SetAttributes},
 };
-use daos_dsm_service::ServiceConfig;
+use daos_dsm_control::ServiceConfig;
 use daos_dsr::client::TargetObjects;
 use daos_xstream::{Clock, Env, join_all};
 use daos_xstream_sim::{Config, SimEnv, Simulation};

@@ -42,13 +42,13 @@ use daos_dsm::{
         handles::OpenMode,
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_dsm_rdb::encoding::corrupt;
 pub use daos_dsm_rdb::encoding::{decode, decode_grown, encode};
 use daos_types::Epoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::refusal::Refusal;
 use daos_xstream::{Groups, TooManyGroups};
 
 /// Key of the [`PoolRecord`].
@@ -322,11 +322,11 @@ pub enum Kind {
     Request,
     /// A part of the pool map.
     MapPart,
-    /// The [`Row`](crate::table::Row) of a vpool.
+    /// The [`Row`](daos_dsm_base::replication::table::Row) of a vpool.
     Row,
-    /// The [`Floor`](crate::floor::Floor) of a vpool.
+    /// The [`Floor`](daos_dsm_base::replication::floor::Floor) of a vpool.
     Floor,
-    /// A [`Replica`](crate::table::Replica) of a vpool that has no row.
+    /// A [`Replica`](daos_dsm_base::replication::table::Replica) of a vpool that has no row.
     Stray,
     /// [`CopyState`](daos_dsm::rpc::history::CopyState).
     Copy,

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_dsr_service::Pace;
 use daos_types::ObjectId;
 use daos_vos::{Container, Error, FarBlocks, Movable, MoveAnchor};

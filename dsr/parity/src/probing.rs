@@ -1,6 +1,6 @@
 //! An engine has lost a drive, or its disk has gone back. Each primary asks it for the end of each column, so that those which nobody reads are repaired too.
 
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
 use uuid::Uuid;
 

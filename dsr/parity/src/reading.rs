@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use daos_code::cell;
-use daos_dsm_service::LOST_CELLS;
+use daos_dsm_base::refusal::LOST_CELLS;
 use daos_vos::{Error, FarPlace, Purpose};
 use daos_xstream::{Bug, Env, IoBuffer, Time, join_all, rpc::Status, timeout};
 

@@ -9,7 +9,7 @@
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use daos_dsm::client::new_uuid;
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_dsr_service::Pace;
 use daos_vos::Error;
 use daos_xstream::{Bug, Env, join_all, rpc::Status};

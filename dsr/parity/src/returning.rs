@@ -13,7 +13,7 @@ use std::{
 };
 
 use daos_dsm::client::new_uuid;
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_dsr_service::Pace;
 use daos_xstream::{Bug, Env, Time, rpc::Status};
 

@@ -14,7 +14,7 @@ use std::{
 
 use daos_code::cell;
 use daos_dsm::rpc::{control, transit};
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{
     Bug, Class, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
     rpc::{Request, Responder, Service, Status, module},

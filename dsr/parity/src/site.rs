@@ -16,7 +16,8 @@ use daos_dsm::{
     pool_map::{PoolMap, TargetId},
     rpc::{control, transit},
 };
-use daos_dsm_service::{Host, Refusal, Target, Tender, Tending};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::{Host, Target, Tender, Tending};
 use daos_vos::{Error, Pool};
 use daos_xstream::{
     Access, Class, Clock, CoreId, Either, Env, IoBuffer, PeerId, RemoteBuffer, Spawn, Time, race,

@@ -19,7 +19,8 @@ use daos_dsm::{
         control,
     },
 };
-use daos_dsm_service::{Refusal, Target};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::Target;
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Error, FarBlocks, FarPlace, FarTier, FarWork, Pool, Purpose};
 use daos_xstream::{Bug, Env, IoBuffer, Rng, Time, sync::Semaphore};

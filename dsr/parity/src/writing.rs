@@ -8,7 +8,7 @@ use std::{cell::Cell, rc::Rc};
 
 use daos_code::cell;
 use daos_dsm::rpc::control;
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_vos::{FarBlocks, FarPlace, RegionShape};
 use daos_xstream::{BLOCK_BYTES, Env, IoBuffer, join_all, rpc::Status};
 

@@ -41,7 +41,7 @@ mod wire;
 
 use std::rc::Rc;
 
-use daos_dsm_service::Replication;
+use daos_dsm_base::replication::mirroring::Replication;
 use daos_xstream::{Copier, Env, rpc::Endpoint};
 
 use placer::Scattering;

@@ -6,7 +6,8 @@
 #![forbid(unsafe_code)]
 
 use daos_dsm_base::refusal::Refusal;
-use daos_dsm_service::{self as control, ServiceConfig, Survey, SystemConfig};
+use daos_dsm_control as control;
+use daos_dsm_control::{ServiceConfig, Survey, SystemConfig};
 use daos_engine_data::{Borrowing, NodeEnv};
 use daos_xstream::rpc::Endpoint;
 use uuid::Uuid;

@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use daos_dsm_service::AuditRecord;
+use daos_dsm_control::AuditRecord;
 use daos_xstream::{Credentials, WallTime};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use daos_dsm_service::{Audit, AuditRecord};
+use daos_dsm_control::{Audit, AuditRecord};
 use daos_xstream::{
     Credentials, Env, PeerId,
     rpc::{

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use daos_dsm_service::{AuditLog, AuditRecord};
+use daos_dsm_control::{AuditLog, AuditRecord};
 use daos_xstream::telemetry::{Counter, Gauge, Registry};
 
 use super::files::Files;

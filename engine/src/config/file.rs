@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use daos_dsm_service::ScrubConfig;
+use daos_dsm_target::ScrubConfig;
 use daos_types::input::Limit;
 use daos_vos::ScrubRate;
 use daos_xstream_secure::BulkEncryption;

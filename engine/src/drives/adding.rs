@@ -3,7 +3,7 @@
 use std::{io::ErrorKind, path::Path, time::Duration};
 
 use daos_drives::{DriveReport, State};
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 

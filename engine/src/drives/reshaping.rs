@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use daos_drives::{Removal, State, Unfit};
 use daos_dsm::rpc::node::{DriveRemoval, NodeReply, Reshape};
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::rpc::Status;
 use uuid::Uuid;
 

@@ -3,7 +3,7 @@
 use std::{cell::RefCell, collections::VecDeque, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::{cells::CellState, node::Vitals, notices::Finding};
-use daos_dsm_service::{MirrorLag, SystemUsage};
+use daos_dsm_control::{MirrorLag, SystemUsage};
 use daos_xstream::{
     Class, Clock, Env, Spawn,
     rpc::system::SystemInfo,

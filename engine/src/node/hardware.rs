@@ -3,7 +3,8 @@
 use std::{future::ready, rc::Rc};
 
 use daos_dsm::rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures, NodeReply, Reshape, Vitals};
-use daos_dsm_service::{Hardware, Refusal, Work, offer_hardware};
+use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
+use daos_dsm_target::{Hardware, offer_hardware};
 use daos_xstream::{
     Address, CoreId, Env,
     rpc::{Endpoint, Status},

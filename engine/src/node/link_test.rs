@@ -8,7 +8,7 @@ use daos_dsm::rpc::{
     control::{decode, encode},
     node::{LINK_MODULE, LinkFigures},
 };
-use daos_dsm_service::Refusal;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{
     Access, Address, Class, Clock, Env, IoBuffer, PeerId, RemoteBuffer, Rng, Spawn, Time,
     rpc::{Call, Endpoint, Opcode, Request, Responder, RpcError, Service, Status, system},

@@ -6,8 +6,9 @@
 
 use std::{cell::Cell, pin::Pin, rc::Rc, time::Duration};
 
-use daos_dsm_service as service;
-use daos_dsm_service::{Refusal, ServiceConfig, SystemConfig};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_control as service;
+use daos_dsm_control::{ServiceConfig, SystemConfig};
 use daos_xstream::{
     Env,
     rpc::{Endpoint, EndpointConfig},
@@ -40,7 +41,7 @@ pub fn serve_with(
         });
         daos_dsp_service::offer(&env);
         prepare(&endpoint);
-        service::start(&env, &endpoint, config, service::start_host).await
+        service::start(&env, &endpoint, config, daos_dsm_target::start).await
     })
 }
 

@@ -20,7 +20,7 @@ use daos_dsm::{
         vpools::VpoolEntry,
     },
 };
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 use daos_dsr::{
     class::SX,
     client::{Container, Fetched, ObjectAddress, TargetObjects},

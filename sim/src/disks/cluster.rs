@@ -10,7 +10,8 @@ use std::{
 
 use daos_drives::{Manager, simulated::SimDrive};
 use daos_dsm::rpc::hosting::VpoolName;
-use daos_dsm_service::{Refusal, ServiceConfig, SystemConfig};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_control::{ServiceConfig, SystemConfig};
 use daos_xstream_sim::{Config, DiskImage, Loss, Node, SimEnv, Simulation};
 
 use super::{Checked, client::Client, stalled};

@@ -16,7 +16,7 @@ use daos_dsm::{
         quotas::{QuotaChange, QuotaLimit, QuotaSubject, SubjectName},
     },
 };
-use daos_dsm_service::quota_canaries::FORGOTTEN_CREDIT;
+use daos_dsm_base::quota_canaries::FORGOTTEN_CREDIT;
 use daos_dsp::{
     FsError, Kind, NewEntry,
     mount::{Mount, MountOptions, Node},

@@ -7,7 +7,8 @@ use daos_dsm::{
     client::{Caller, ClientConfig, DsmError, OpenOptions, PoolSpec, Service},
     rpc::{control::ContainerProperties, hosting::VpoolName},
 };
-use daos_dsm_service::{Refusal, ServiceConfig, SystemConfig};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_control::{ServiceConfig, SystemConfig};
 use daos_dsp::{
     Attributes, FormatOptions, Fs, FsError, Options,
     mount::{Mount, MountOptions},

@@ -7,7 +7,8 @@ use daos_dsm::{
         properties::SystemProperty,
     },
 };
-use daos_dsm_service::{Host, STOP_GRACE, Target, stop_ordered};
+use daos_dsm_control::{STOP_GRACE, stop_ordered};
+use daos_dsm_target::{Host, Target};
 use daos_xstream::{CoreId, sync::Notify};
 
 use super::*;

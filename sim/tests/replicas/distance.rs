@@ -1,7 +1,7 @@
 //! Engines that are far from their leader. Beyond a round trip of 2 ms they got their primaries, and never served them.
 
 use daos_dsm::rpc::target::{Answer, Order};
-use daos_dsm_service::timeout_canaries::{FAR_MEMBER, NO_MARGIN, SLOW_LEADER};
+use daos_dsm_base::timeout_canaries::{FAR_MEMBER, NO_MARGIN, SLOW_LEADER};
 
 use super::{
     engine_timeout::{check, cut_off, host},

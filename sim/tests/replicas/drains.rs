@@ -1,7 +1,7 @@
 //! An engine that is called drained may be switched off at once.
 
 use daos_dsm::rpc::members::{Drain, MemberState, Rebuild};
-use daos_dsm_service::EARLY_DRAIN;
+use daos_dsm_control::EARLY_DRAIN;
 use daos_xstream::both;
 
 use super::{parity::Coded, *};

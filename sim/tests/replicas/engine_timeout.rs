@@ -4,7 +4,9 @@ use daos_dsm::{
     client::DsmError,
     rpc::{members::EventKind, properties::SystemProperty, target::Order},
 };
-use daos_dsm_service::{Host, take_over, timeout_canaries::*};
+use daos_dsm_base::timeout_canaries::*;
+use daos_dsm_control::take_over;
+use daos_dsm_target::Host;
 use daos_xstream::Defect;
 
 use super::*;

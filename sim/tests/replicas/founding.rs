@@ -1,6 +1,6 @@
 //! A lone engine becomes a system, with power cuts on its way.
 
-use daos_dsm_service::metadata_canaries::STALE_FOUNDING;
+use daos_dsm_rdb::group::canaries::STALE_FOUNDING;
 use daos_xstream::{CoreId, Defect};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Disks go back to an earlier image, or lie about flushes.
 
-use daos_dsm_service::{BELIEVED_ROW, OVERWRITTEN_FORK};
+use daos_dsm_control::{BELIEVED_ROW, OVERWRITTEN_FORK};
 use daos_dsr_service::BELIEVED_REGIONS;
 use daos_xstream::Defect;
 use daos_xstream_sim::DiskImage;

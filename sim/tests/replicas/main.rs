@@ -51,7 +51,9 @@ use daos_dsm::{
         vpools::{VpoolEntry, VpoolState},
     },
 };
-use daos_dsm_service::{Refusal, ScrubConfig, ServiceConfig, SystemConfig};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_control::{ServiceConfig, SystemConfig};
+use daos_dsm_target::ScrubConfig;
 use daos_dsr::{
     class::SX,
     client::{Array, Change, Container, DsrError, Kv, ObjectAddress, Step, TargetObjects},
@@ -774,7 +776,7 @@ impl System {
     /// Plants a bug that makes the table wrong. The marks of the replicas would make up for it, so they are not compared.
     fn plant_in_table(&self, bug: Bug) {
         self.sim.plant(bug);
-        self.sim.plant(daos_dsm_service::BELIEVED_ROW);
+        self.sim.plant(daos_dsm_control::BELIEVED_ROW);
         self.sim.plant(daos_dsr_service::BELIEVED_REGIONS);
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use daos_dsm_service::is_heap;
+use daos_dsm_target::is_heap;
 use daos_dsr::client::Fetched;
 use daos_xstream::rpc::Status;
 

@@ -9,7 +9,8 @@ use daos_dsm::{
         redundancy::PoolProperty,
     },
 };
-use daos_dsm_service::{Host, ask_for_holders};
+use daos_dsm_control::ask_for_holders;
+use daos_dsm_target::Host;
 use daos_dsr::class::class_by_name;
 use daos_sim::columns_on;
 use daos_types::{Epoch, EpochRange};

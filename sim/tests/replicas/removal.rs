@@ -1,7 +1,7 @@
 //! Engines that are taken out for good. The first seven have metadata replicas.
 
 use daos_dsm::{client::DsmError, rpc::members::Rebuild};
-use daos_dsm_service::{REUSED_RANK, SystemUsage, enrol};
+use daos_dsm_control::{REUSED_RANK, SystemUsage, enrol};
 
 use super::{parity::Coded, *};
 

@@ -3,7 +3,7 @@
 //! Their common vpools had no primary for a moment, so nobody could count their cells. The answer was that the pool had lost data, and
 //! it stayed so. Nothing was lost.
 
-use daos_dsm_service::HASTY_VERDICT;
+use daos_dsm_control::HASTY_VERDICT;
 
 use super::{parity::Coded, *};
 

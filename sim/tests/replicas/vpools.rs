@@ -5,7 +5,7 @@ use daos_dsm::{
     pool_map::PoolMap,
     rpc::target::{Answer, IfHeld, Order, TransactShare},
 };
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 use daos_dsr::client::{Condition, ContainerEpochs};
 use daos_types::Epoch;
 use daos_xstream::{CoreId, Rng, Spawn, submit_to};

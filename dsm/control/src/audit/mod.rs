@@ -10,16 +10,14 @@
 use std::{cell::RefCell, collections::BTreeMap, mem, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::{module, pool};
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Class, Clock, Credentials, Defect, Env, Spawn, rpc::Status};
 
 use self::{
     budget::{Budget, Kind},
     record::{Caller, Outcome, is_denial},
 };
-use crate::{
-    pool_service::{Ask, PoolService},
-    refusal::Refusal,
-};
+use crate::pool_service::{Ask, PoolService};
 
 mod budget;
 mod record;

@@ -27,6 +27,7 @@ use daos_dsm::{
         users::{UserAdd, UserRevoke},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 use uuid::Uuid;
 
@@ -34,10 +35,7 @@ use super::{
     budget::Kind,
     record::{Caller, Outcome, Record, shortened},
 };
-use crate::{
-    pool_service::{Ask, PoolService, state::Tables},
-    refusal::Refusal,
-};
+use crate::pool_service::{Ask, PoolService, state::Tables};
 
 /// Names of attributes that one line holds.
 const NAMES_MAX: usize = 8;

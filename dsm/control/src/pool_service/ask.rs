@@ -3,10 +3,9 @@
 use std::cell::Cell;
 
 use daos_dsm::rpc::{control, repeat::Repeat};
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Responder};
 use uuid::Uuid;
-
-use crate::refusal::Refusal;
 
 /// A request that is dealt with in a task.
 pub(crate) struct Ask<E: Env> {

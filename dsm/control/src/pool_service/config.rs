@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use daos_dsm::{access::Revocations, rpc::engine::FEATURE_LEVEL};
+use daos_dsm_target::ScrubConfig;
 use daos_vos::MediaKind;
 use daos_xstream::Address;
 use uuid::Uuid;
 
 use super::Limits;
-use crate::target::ScrubConfig;
 
 /// How the services behave.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub struct ServiceConfig {
     /// How much clients may make a pool hold.
     pub limits: Limits,
     /// How much open files may make a target hold.
-    pub open_files: crate::target::OpenFileLimits,
+    pub open_files: daos_dsm_target::OpenFileLimits,
     /// Whether and how targets compare what they store with its checksums in the background.
     pub scrub: Option<ScrubConfig>,
     /// The system that the engine belongs to; `None`: it is alone.
@@ -69,8 +69,12 @@ pub struct SystemConfig {
 
 impl SystemConfig {
     /// Where its metadata replicas are found.
-    pub(crate) fn directory(&self) -> crate::engines::Directory<'_> {
-        crate::engines::Directory { replicas: &self.replicas, own: self.own, contacts: &self.contacts }
+    pub(crate) fn directory(&self) -> daos_dsm_base::engines::Directory<'_> {
+        daos_dsm_base::engines::Directory {
+            replicas: &self.replicas,
+            own: self.own,
+            contacts: &self.contacts,
+        }
     }
 }
 
@@ -97,7 +101,7 @@ impl Default for ServiceConfig {
             grace_verified: Duration::from_secs(1),
             not_lent_for: Duration::from_secs(5),
             limits: Limits::default(),
-            open_files: crate::target::OpenFileLimits::default(),
+            open_files: daos_dsm_target::OpenFileLimits::default(),
             scrub: Some(ScrubConfig::default()),
             system: None,
             founds: false,

@@ -8,10 +8,10 @@ use daos_dsm::{
         target::{Advice, Question},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 
 use super::{Ask, PoolService, answer, credits::for_vpool};
-use crate::refusal::Refusal;
 
 impl<E: Env> PoolService<E> {
     /// Answers a request to the pool module.

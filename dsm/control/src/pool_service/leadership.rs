@@ -3,6 +3,8 @@
 use std::{cell::Cell, rc::Rc};
 
 use daos_dsm::access::Identity;
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Table, group::Session};
 use daos_xstream::{
     Env,
     rpc::{Responder, Status},
@@ -10,10 +12,7 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{Limits, ServiceConfig};
-use crate::{
-    rdb::{Table, group::Session, records},
-    refusal::Refusal,
-};
+use crate::records;
 
 /// The key of the system's feature level, among the records of the system.
 pub const FEATURE_LEVEL_KEY: &[u8] = b"level";

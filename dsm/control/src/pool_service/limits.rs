@@ -1,8 +1,7 @@
 //! How much clients may make a pool hold. All of it is in memory while the pool is open, and is read when it is opened.
 
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::rpc::Status;
-
-use crate::refusal::Refusal;
 
 /// Most of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

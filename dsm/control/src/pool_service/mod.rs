@@ -28,16 +28,15 @@
 //!
 //! # Invariants
 //!
-//! * A request is: who asks, then one [command], then [settled](crate::rdb::Rdb::settled), then the reply. Nothing that is
+//! * A request is: who asks, then one [command], then [settled](daos_dsm_rdb::Rdb::settled), then the reply. Nothing that is
 //!   only proposed is visible to a client or a target.
 //! * So an answer is read before the settling. What is read afterwards may have been proposed meanwhile.
 //! * Targets are told by [orders](daos_dsm::rpc::target::Order), and know nothing of what is here.
 
 use std::{rc::Rc, time::Duration};
 
+use daos_dsm_rdb::group::Session;
 use daos_xstream::Env;
-
-use crate::rdb::group::Session;
 
 mod admission;
 mod ask;

@@ -3,12 +3,13 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::{control::ContainerKind, target::Order};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::ahead_for;
 use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{PoolService, Targets, state::PoolState};
-use crate::{refusal::Refusal, target::ahead_for};
 
 /// Containers that one order to a target names.
 const CONTAINERS_AT_ONCE: usize = 128;

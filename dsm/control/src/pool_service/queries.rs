@@ -10,6 +10,7 @@ use daos_dsm::{
         pool,
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::Epoch;
 use daos_xstream::{Env, rpc::Status};
 
@@ -17,7 +18,7 @@ use super::{
     Ask, command::stranger_of, handles::Handles, leadership::Leadership, pools::Pools, quotas::Quotas,
     surveys::Surveyor,
 };
-use crate::{rdb::records::Activity, refusal::Refusal};
+use crate::records::Activity;
 
 /// Answers queries of pools and containers.
 pub struct Queries<E: Env> {

@@ -15,10 +15,10 @@ use daos_dsm::{
         target::{Answer, Order},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, Time, join_all, rpc::Status, sync::Notify, timeout};
 
 use super::Reach;
-use crate::refusal::Refusal;
 
 /// How long an order waits for primaries.
 const PATIENCE: Duration = Duration::from_secs(8);

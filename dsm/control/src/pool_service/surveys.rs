@@ -17,11 +17,11 @@ use daos_dsm::{
         target::{Order, Space},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, Time, sync::Semaphore};
 use uuid::Uuid;
 
 use super::{Ask, admission::Admission, leadership::Leadership, pools::Pools, state::PoolState};
-use crate::refusal::Refusal;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// No answer is older, whatever its request allows.

@@ -15,12 +15,13 @@ use daos_dsm::{
         target::{Answer, Held, InventoryOrder, Order, Space},
     },
 };
+use daos_dsm_base::{engines::Engines, refusal::Refusal};
+use daos_dsm_target::Peers;
 use daos_types::Epoch;
 use daos_xstream::{Address, Bug, Either, Env, join_all, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{Host, Route, Routes};
-use crate::{engines::Engines, refusal::Refusal, target::Peers};
 
 /// The way to all targets of a system.
 pub struct Reach<E: Env> {

@@ -6,10 +6,9 @@ use std::{
 };
 
 use daos_dsm::timeline::{Break, ClockLog};
+use daos_dsm_target::epoch_at;
 use daos_types::Epoch;
 use daos_xstream::{Clock, Env, sync::Notify};
-
-use crate::target::epoch_at;
 
 /// Defects in the handling of clocks that the simulator can plant.
 pub mod canaries {

@@ -6,6 +6,8 @@ use daos_dsm::{
     pool_map::PoolMap,
     rpc::{engine::Join, target::Order},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::ahead_for;
 use daos_types::Epoch;
 use daos_xstream::{Class, Clock, CoreId, Env, Fabric, Media, Spawn, Time, submit_to};
 use uuid::Uuid;
@@ -14,11 +16,7 @@ use super::{
     System, desk::Desk, founding, membership::Member, pools::tombstones, register::Register,
     several::JOIN_INTERVAL,
 };
-use crate::{
-    pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState},
-    refusal::Refusal,
-    target::ahead_for,
-};
+use crate::pool_service::{PoolService, Reach, ServiceConfig, command::Command, state::PoolState};
 
 /// Opens the pools and serves them. Returns once they can be used.
 pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Result<(), Refusal> {

@@ -10,6 +10,7 @@ use daos_dsm::rpc::{
     repeat::{FLAG_REPEAT, Repeat},
     target::{Advice, Question},
 };
+use daos_dsm_base::{engines::Engines, refusal::Refusal};
 use daos_xstream::{
     Class, Env, PeerId, Spawn,
     rpc::{Endpoint, Request, Responder, Service, Status},
@@ -18,7 +19,7 @@ use daos_xstream::{
 use zerocopy::FromBytes;
 
 use super::System;
-use crate::{audit::Audit, engines::Engines, pool_service::Ask, refusal::Refusal};
+use crate::{audit::Audit, pool_service::Ask};
 
 /// Hands requests to the services, while this engine has them.
 pub struct Desk<E: Env> {

@@ -5,11 +5,12 @@
 //! * Nobody is served meanwhile, and the pools keep their own records. So the engine can stay alone until its caller has written the new superblock.
 //! * Once that group has run, those records are out of date, and the engine never starts alone again.
 
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::group;
 use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, rpc::Status};
 use uuid::Uuid;
 
 use super::{System, register, time::CLOCK_FILE};
-use crate::{rdb::group, refusal::Refusal};
 
 /// Lies with the pools, which may be on drives, and so stays when the engine's folder goes back.
 const MARKER: (&str, &str) = ("pools", "member");

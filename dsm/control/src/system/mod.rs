@@ -24,6 +24,8 @@ use daos_dsm::rpc::{
     engine::Asked,
     target::{Advice, Question},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::{Ask as AskServices, Host, HostSetup, StartHost};
 use daos_xstream::{
     Class, CoreId, Env, Spawn, race,
     rpc::{Endpoint, Status},
@@ -43,8 +45,6 @@ use self::{
 use crate::{
     audit::Audit,
     pool_service::{PoolService, ServiceConfig},
-    refusal::Refusal,
-    target::{Ask as AskServices, Host, HostSetup, StartHost},
 };
 
 mod alone;
@@ -62,10 +62,10 @@ mod space;
 mod time;
 
 pub use management::{FindingKind, Survey, SystemUsage};
-pub use membership::{EARLY_DRAIN, REUSED_RANK, STOP_GRACE, ask_for_paused_pools, stop_ordered};
+pub use membership::{EARLY_DRAIN, REUSED_RANK, STOP_GRACE, stop_ordered};
 pub use replication::{BELIEVED_ROW, OVERWRITTEN_FORK};
 pub use seats::{enrol, find_system, take_over};
-pub use space::{HASTY_VERDICT, LATE_OFFER, ask_for_holders, report_weaknesses};
+pub use space::{HASTY_VERDICT, LATE_OFFER, ask_for_holders};
 
 /// Engines that are told something at a time, if that is not urgent.
 const ENGINES_AT_ONCE: usize = 64;

@@ -15,6 +15,12 @@ use daos_dsm::{
     pool_map::{PoolMap, TargetId},
     rpc::{engine::Successor as Asking, members::Event, users::UserEntry},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{
+    Batch, Rdb, Table,
+    group::{NUMBERS, Session},
+};
+use daos_dsm_target::{Host, pool_directory};
 use daos_xstream::{BLOCK_BYTES, Env, Media, OpenOptions, rpc::Status};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -22,13 +28,7 @@ use uuid::Uuid;
 use super::membership::Wish;
 use crate::{
     pool_service::{FEATURE_LEVEL_KEY, ServiceConfig},
-    rdb::{
-        Batch, Rdb, Table,
-        group::{NUMBERS, Session},
-        records::{decode, encode},
-    },
-    refusal::Refusal,
-    target::{Host, pool_directory},
+    records::{decode, encode},
 };
 
 /// Name of the file that says that a pool is complete, in its folder.

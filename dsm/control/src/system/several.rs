@@ -33,6 +33,13 @@ use daos_dsm::{
         target::{Advice, Margin, Order, Question},
     },
 };
+use daos_dsm_base::{
+    engines::Engines,
+    refusal::Refusal,
+    timeout_canaries::{FAR_MEMBER, FIXED_HASTE, NO_MARGIN, SLOW_LEADER, UNASKED_CLOCKS},
+};
+use daos_dsm_rdb::group::{self, Group, Session, canaries::ANY_SYSTEM};
+use daos_dsm_target::{Ask, Host, ahead_for};
 use daos_types::Epoch;
 use daos_xstream::{
     Address, Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, Time, race,
@@ -52,15 +59,8 @@ use super::{
     seats::Keeper,
     time::{ROUND_TRIP_MAX, Reading, TimeKeeper},
 };
-use crate::{
-    engines::Engines,
-    pool_service::{
-        PoolService, Reach, ServiceConfig, SystemConfig, Targets, opening::CLOCK_ERROR, state::PoolState,
-    },
-    rdb::group::{self, Group, Session, canaries::ANY_SYSTEM},
-    refusal::Refusal,
-    target::{Ask, Host, ahead_for},
-    timeout_canaries::{FAR_MEMBER, FIXED_HASTE, NO_MARGIN, SLOW_LEADER, UNASKED_CLOCKS},
+use crate::pool_service::{
+    PoolService, Reach, ServiceConfig, SystemConfig, Targets, opening::CLOCK_ERROR, state::PoolState,
 };
 
 /// How often an engine says that it is there.

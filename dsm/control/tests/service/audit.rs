@@ -14,7 +14,7 @@ use daos_dsm::{
         module, pool,
     },
 };
-use daos_dsm_service::{Audit, AuditLog, AuditRecord, ServiceConfig, UNAWAITED_AUDIT};
+use daos_dsm_control::{Audit, AuditLog, AuditRecord, ServiceConfig, UNAWAITED_AUDIT};
 use daos_xstream::rpc::{Call, Opcode, Status};
 use daos_xstream_sim::{Config, Loss, Node, Simulation};
 use serde_json::{Value, json};

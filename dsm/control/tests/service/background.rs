@@ -10,7 +10,7 @@ use daos_dsm::rpc::{
     control::{ContainerProperties, History},
     object::{EPOCH_NOW, UpdateRecord, flags},
 };
-use daos_dsm_service::{Host, TargetUsage};
+use daos_dsm_target::{Host, TargetUsage};
 use daos_xstream::{Bug, Env, IoBuffer};
 use daos_xstream_sim::{Loss, SimEnv};
 

@@ -12,7 +12,7 @@ use daos_dsm::{
         quotas::{QuotaAmount, QuotaLimit, QuotaSubject},
     },
 };
-use daos_dsm_service::{NO_METADATA_RESERVE, ServiceConfig};
+use daos_dsm_control::{NO_METADATA_RESERVE, ServiceConfig};
 use daos_xstream::{
     both, join_all,
     rpc::{Endpoint, EndpointConfig, Status},

@@ -27,7 +27,7 @@ use daos_dsm::{
         vpools::VpoolQuery,
     },
 };
-use daos_dsm_service::ServiceConfig;
+use daos_dsm_control::ServiceConfig;
 use daos_xstream::rpc::{Call, Opcode, RpcError, Status};
 use daos_xstream_sim::{Config, Loss, Node, Simulation};
 use uuid::Uuid;

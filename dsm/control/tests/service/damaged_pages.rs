@@ -6,7 +6,7 @@ use daos_dsm::{
     client::OpenOptions,
     rpc::control::{ContainerProperties, History},
 };
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 use daos_xstream::{Env, is_zero};
 use daos_xstream_sim::{Loss, SimEnv};
 

@@ -19,7 +19,7 @@ use daos_dsm::{
         object::{ReadRecord, UpdateRecord},
     },
 };
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{
     Clock, CoreId, Env, Media, both, join_all,

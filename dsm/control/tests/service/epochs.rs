@@ -4,7 +4,7 @@ use std::{cell::Cell, pin::Pin, rc::Rc, time::Duration};
 
 use crate::common::{Client, Cluster, get, name, put};
 use daos_dsm::client::{ContainerHandle, DsmError, OpenOptions};
-use daos_dsm_service::ServiceConfig;
+use daos_dsm_control::ServiceConfig;
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::{Clock, Either, Env, join_all, race, rpc::Status};
 use daos_xstream_sim::{Config, Loss, Simulation, seeds_of};

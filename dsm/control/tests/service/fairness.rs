@@ -16,7 +16,7 @@ use daos_dsm::{
         target::{Order, TransactShare},
     },
 };
-use daos_dsm_service::{Caps, Host, OpenFileLimits};
+use daos_dsm_target::{Caps, Host, OpenFileLimits};
 use daos_types::Epoch;
 use daos_xstream::{
     Bug, Clock, Env, RemoteBuffer, join_all,

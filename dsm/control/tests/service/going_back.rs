@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm_service::{Batch, News, Session, Table, metadata_canaries::*};
+use daos_dsm_rdb::{
+    Batch, Table,
+    group::{News, Session, canaries::*},
+};
 use daos_xstream::{Defect, Env, Media};
 use daos_xstream_sim::{Config, DiskImage, Loss, SimEnv, seeds_of};
 use uuid::Uuid;

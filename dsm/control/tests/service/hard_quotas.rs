@@ -12,7 +12,7 @@ use daos_dsm::{
         quotas::{QuotaChange, QuotaLimit, QuotaSubject, QuotaUse, SubjectName},
     },
 };
-use daos_dsm_service::{Limits, ServiceConfig};
+use daos_dsm_control::{Limits, ServiceConfig};
 use daos_xstream::{
     Clock, Env, IoBuffer, both, join_all,
     rpc::{Call, Opcode, Status},

@@ -16,7 +16,7 @@ use daos_dsm::{
         pool,
     },
 };
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 use daos_types::{Epoch, KeyOrder, ObjectId, ObjectType};
 use daos_xstream::{
     Access, Class, Clock, Env, IoBuffer, PeerId, RemoteBuffer, Spawn, join_all,
@@ -494,7 +494,7 @@ fn a_note_whose_removal_is_impossible_is_refused_or_forgotten() {
     for is_planted in [false, true] {
         let cluster = Cluster::new(1);
         if is_planted {
-            cluster.sim.plant(daos_dsm_service::rogue_canaries::STUBBORN_REMOVAL);
+            cluster.sim.plant(daos_dsm_base::rogue_canaries::STUBBORN_REMOVAL);
         }
         let is_forgotten = cluster.run(&cluster.client(), |client| async move {
             timed::make(&client, ContainerProperties::default()).await;

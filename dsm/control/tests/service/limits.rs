@@ -5,7 +5,7 @@ use daos_dsm::{
     access::Capabilities,
     client::{DsmError, OpenOptions, PoolSpec},
 };
-use daos_dsm_service::Limits;
+use daos_dsm_control::Limits;
 use daos_types::Epoch;
 use daos_xstream::{both, join_all, rpc::Status};
 use daos_xstream_sim::{Loss, seeds_of};

@@ -11,8 +11,8 @@ use daos_dsm::{
         object::{EPOCH_NOW, ReadRecord},
     },
 };
-use daos_dsm_service as service;
-use daos_dsm_service::ServiceConfig;
+use daos_dsm_control as service;
+use daos_dsm_control::ServiceConfig;
 use daos_xstream::{
     Clock, Env, Media,
     rpc::{Endpoint, EndpointConfig, Status},

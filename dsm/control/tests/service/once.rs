@@ -10,7 +10,7 @@ use daos_dsm::{
     client::{DsmError, PoolHandle, PoolSpec},
     rpc::{control::ContainerProperties, members::MemberState, object::EPOCH_NOW},
 };
-use daos_dsm_service::ServiceConfig;
+use daos_dsm_control::ServiceConfig;
 use daos_xstream::{Bug, Class, Env, Spawn, join_all, rpc::Status};
 use daos_xstream_sim::{Config, SimEnv, Simulation};
 

@@ -8,7 +8,8 @@ use daos_dsm::{
     client::{DsmError, OpenOptions, PoolSpec},
     rpc::control::ContainerProperties,
 };
-use daos_dsm_service::{Batch, Host, Rdb, Table};
+use daos_dsm_rdb::{Batch, Rdb, Table};
+use daos_dsm_target::Host;
 use daos_types::Epoch;
 use daos_xstream::{Clock, Env, rpc::Status};
 use daos_xstream_sim::{Config, Loss};

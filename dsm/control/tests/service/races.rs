@@ -8,7 +8,7 @@ use daos_dsm::rpc::{
     object::ReadRecord,
     target::Order,
 };
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, Env, both, join_all, rpc::Status};
 use daos_xstream_sim::Loss;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use daos_dsm_service::{Batch, Room, Session, Table};
+use daos_dsm_rdb::{Batch, Room, Table, group::Session};
 use daos_xstream::rpc::Status;
 use daos_xstream_sim::{Config, Loss, SimEnv};
 use uuid::Uuid;

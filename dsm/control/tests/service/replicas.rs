@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm_service::{Batch, Carrier, Founding, Group, MemberChange, Session, Table, open_replica};
+use daos_dsm_rdb::{
+    Batch, Table,
+    group::{Carrier, Founding, Group, MemberChange, Session, open as open_replica},
+};
 use daos_vos::MediaKind;
 use daos_xstream::{
     Address, Bug, Env, Media,

@@ -7,7 +7,8 @@ use daos_dsm::{
     client::{OpenOptions, PoolSpec},
     rpc::object::{Outcome, ReadRecord, UpdateRecord},
 };
-use daos_dsm_service::{Host, ScrubConfig, ScrubUsage, ServiceConfig};
+use daos_dsm_control::ServiceConfig;
+use daos_dsm_target::{Host, ScrubConfig, ScrubUsage};
 use daos_types::Epoch;
 use daos_vos::ScrubRate;
 use daos_xstream::{Bug, Clock, Env, WallTime};

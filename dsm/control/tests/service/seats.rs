@@ -15,7 +15,8 @@ use daos_dsm::{
         members::{MemberState, ReplicaState},
     },
 };
-use daos_dsm_service::{Batch, ServiceConfig, SystemConfig, Table, metadata_canaries::*};
+use daos_dsm_control::{ServiceConfig, SystemConfig};
+use daos_dsm_rdb::{Batch, Table, group::canaries::*};
 use daos_xstream::{
     Clock, Defect, Env, Media,
     rpc::{Endpoint, EndpointConfig, Status},
@@ -309,7 +310,7 @@ fn a_replica_that_takes_over_keeps_one_seat() {
             let config = system.config(3).system.expect("a member");
             system.offline(3, async move |env| {
                 let endpoint = Endpoint::new(&env, EndpointConfig::default());
-                daos_dsm_service::take_over(&endpoint, &config)
+                daos_dsm_control::take_over(&endpoint, &config)
                     .await
                     .map(drop)
                     .map_err(|refusal| refusal.status)
@@ -362,7 +363,7 @@ fn one_snapshot_is_enough_under_load() {
         pass(2000);
         let [leader, learner] = [0, 1].map(|node| replicas.groups.borrow()[&node].clone());
         let session = leader.session().expect("it leads");
-        session.change(daos_dsm_service::MemberChange::Learn(2)).expect("it is asked for");
+        session.change(daos_dsm_rdb::group::MemberChange::Learn(2)).expect("it is asked for");
         replicas
             .sim
             .run_until(Duration::from_secs(5), || learner.snapshots() == 1)
@@ -389,7 +390,7 @@ fn founders_that_were_left_behind_get_new_replicas() {
         let config = system.config(0).system.expect("a member");
         system.offline(0, async move |env| {
             let endpoint = Endpoint::new(&env, EndpointConfig::default());
-            daos_dsm_service::take_over(&endpoint, &config).await.expect("it takes over");
+            daos_dsm_control::take_over(&endpoint, &config).await.expect("it takes over");
         });
         system.nodes[1].restart();
         daos_sim_engine::begin(&system.nodes[1], &system.config(1));
@@ -455,7 +456,7 @@ fn a_replica_whose_disk_reads_nothing_for_a_while_goes_on_by_itself() {
 /// A replica applies a whole move at once, and crashes. Repeating all of it would make the only voter a learner.
 #[test]
 fn a_crash_between_head_and_state_repeats_one_change() {
-    use daos_dsm_service::MemberChange::{Learn, Leave, Vote};
+    use daos_dsm_rdb::group::MemberChange::{Learn, Leave, Vote};
     check(&[HEAD_FAR_AHEAD], |seed, canary| {
         let replicas = Replicas::in_world(seed, Config::default(), 1, 3);
         canary.into_iter().for_each(|defect| replicas.sim.plant(defect));

@@ -10,7 +10,8 @@ use daos_dsm::{
         object::{EnumerateKind, UpdateRecord, flags},
     },
 };
-use daos_dsm_service::{ServiceConfig, own_object};
+use daos_dsm_control::ServiceConfig;
+use daos_dsm_target::own_object;
 use daos_types::{Among, Epoch, ObjectType, Reach, Start};
 use daos_xstream::rpc::Status;
 use daos_xstream_sim::{Config, Loss, Simulation};

@@ -17,7 +17,7 @@ use daos_dsm::{
         object::{EPOCH_NOW, UpdateRecord, flags},
     },
 };
-use daos_dsm_service::ServiceConfig;
+use daos_dsm_control::ServiceConfig;
 use daos_xstream::{
     Clock, CoreId, Env, Rng,
     rpc::{Endpoint, EndpointConfig},

@@ -14,13 +14,14 @@ use daos_dsm::{
         quotas::{QuotaChange, QuotaLimit, QuotaSubject, SubjectName},
     },
 };
-use daos_dsm_service::{
-    Access, Gate, Gates, Handle, Work,
+use daos_dsm_base::{
+    replication::mirroring::Work,
     wait_canaries::{
         GREEDY_SCHEDULES, LOAN_BEFORE_CREDIT, SHARED_PLACES, SLOW_AGGREGATION, UNLIMITED_WAITS,
         WAITING_TARGETS,
     },
 };
+use daos_dsm_target::{Access, Gate, Gates, Handle};
 use daos_types::Epoch;
 use daos_xstream::{
     Class, Clock, Defect, Env, IoBuffer, RemoteBuffer, Spawn, both, join_all,

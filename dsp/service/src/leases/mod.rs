@@ -9,7 +9,8 @@
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
 use daos_dsm::{access::Capabilities, alias::alias_of};
-use daos_dsm_service::{Access, Gate, GateHost, GateRecord, Gates, Handle, Refusal, Work};
+use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
+use daos_dsm_target::{Access, Gate, GateHost, GateRecord, Gates, Handle};
 use daos_dsp::{
     NAME_BYTES_MAX,
     lease_wire::{Claim, Mode, POLL, Reply, Request, Verb},

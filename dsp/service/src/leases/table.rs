@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm_service::Access;
+use daos_dsm_target::Access;
 use daos_dsp::lease_wire::{Claim, Key, LEASES_MAX, Mode, Reply, TERM};
 use daos_xstream::Time;
 use uuid::Uuid;

@@ -8,7 +8,8 @@
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
-use daos_dsm_service::{OpenFileLimits, Refusal};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::OpenFileLimits;
 use daos_xstream::rpc::Status;
 use uuid::Uuid;
 

@@ -7,7 +7,8 @@ use daos_dsm::rpc::{
     object::{ObjectRequest, TransactPart, UseOf},
     object_procedure,
 };
-use daos_dsm_service::{Chore, Failed, Handle, Refusal, Reservation, UseHost, UseModule, UseTable, Uses};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::{Chore, Failed, Handle, Reservation, UseHost, UseModule, UseTable, Uses};
 use daos_vos::{Error, Pool};
 use daos_xstream::{Defect, Env};
 use uuid::Uuid;

@@ -6,7 +6,8 @@
 use std::rc::Rc;
 
 use daos_dsm::rpc::object::{Note, TransactPart};
-use daos_dsm_service::{Refusal, own_object, put_own};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::{own_object, put_own};
 use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_vos::{Batch, Error};
 use daos_xstream::{Bug, Env, rpc::Status};

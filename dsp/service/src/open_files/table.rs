@@ -7,7 +7,8 @@ use std::{
 };
 
 use daos_dsm::rpc::object::UseOf;
-use daos_dsm_service::{is_reserved, own_object, own_values};
+use daos_dsm_base::reserved::is_reserved;
+use daos_dsm_target::{own_object, own_values};
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Container, Error, Pool};
 use daos_xstream::{Env, Spawn};

@@ -10,7 +10,7 @@
 //! * A transaction that must not touch an object in use is refused, or the use begins after it.
 //! * Uses and notes count against the limits of the [ledger](super::ledger).
 //! * What a note wants removed is removed once, after the last use, also if the engine ends in between.
-//! * Its parts in documents go first, and pass the [gate](daos_dsm_service::Gate). So whoever finds an entry, or holds its lease, has its data.
+//! * Its parts in documents go first, and pass the [gate](daos_dsm_target::Gate). So whoever finds an entry, or holds its lease, has its data.
 //!
 //! Files are opened all the time, mostly for a moment. So a use is written down only when it has lasted for a while, and a crash
 //! forgets younger ones. Who then finds that the file was removed hears that it is gone.
@@ -25,7 +25,8 @@ use daos_dsm::{
     alias::alias_of,
     rpc::object::{ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts},
 };
-use daos_dsm_service::{Failed, Handle, Refusal, put_own};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::{Failed, Handle, put_own};
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Container, Error, RECORD_BYTES};
 use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, race, rpc::Status};

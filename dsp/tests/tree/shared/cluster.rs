@@ -9,7 +9,8 @@ use daos_dsm::{
     client::{Caller, ClientConfig, ContainerHandle, OpenOptions, PoolSpec, Service},
     rpc::control::{ContainerProperties, Label, Name},
 };
-use daos_dsm_service::{OpenFileLimits, ServiceConfig};
+use daos_dsm_control::ServiceConfig;
+use daos_dsm_target::OpenFileLimits;
 use daos_dsp::{Attributes, FileType, FormatOptions, Fs, Options};
 use daos_dsr::client::{Anchor, Container, Epochs};
 use daos_types::{Epoch, ObjectId};

@@ -10,7 +10,8 @@ use daos_dsm::{
         object::{EPOCH_NOW, flags},
     },
 };
-use daos_dsm_service::{Host, quota_canaries::FORGOTTEN_MARGIN};
+use daos_dsm_base::quota_canaries::FORGOTTEN_MARGIN;
+use daos_dsm_target::Host;
 use daos_dsp::{FsError, Kind, NewEntry, mount::Mount};
 use daos_xstream::{Clock, Env, IoBuffer, Time, both, join_all, rpc::Status};
 use daos_xstream_sim::{Loss, Node, SimEnv};

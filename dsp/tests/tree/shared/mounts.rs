@@ -216,7 +216,7 @@ fn a_file_whose_unlink_is_gathered_cannot_be_opened() {
 #[test]
 fn a_file_whose_data_was_lost_replaces_no_other() {
     let cluster = Cluster::sized(2, 2, true, 64 << 20);
-    cluster.sim.plant(daos_dsm_service::quota_canaries::FORGOTTEN_CREDIT);
+    cluster.sim.plant(daos_dsm_base::quota_canaries::FORGOTTEN_CREDIT);
     cluster.run(&cluster.client(), |tree| async move {
         let (mount, old) = (mount(&tree, true), vec![1; 16 << 20]);
         let root = mount.root();

@@ -37,7 +37,7 @@ fn a_killed_mount_loses_at_most_32_folders() {
 #[test]
 fn a_folder_that_finds_no_space_fails_the_sync_of_what_is_in_it() {
     let cluster = Cluster::sized(2, 1, true, 32 << 20);
-    cluster.sim.plant(daos_dsm_service::quota_canaries::FORGOTTEN_CREDIT);
+    cluster.sim.plant(daos_dsm_base::quota_canaries::FORGOTTEN_CREDIT);
     cluster.run(&cluster.client(), async |tree| {
         let filler = tree.fs.mkdir("/filler", attributes()).await.expect("made");
         let (mount, log) = mount_with(&tree, true, u64::MAX);

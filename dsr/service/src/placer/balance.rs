@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use daos_dsm_service::table::{Event, Presence, Replica, State};
+use daos_dsm_base::replication::table::{Event, Presence, Replica, State};
 
 use super::{
     places::domains_shared,

@@ -14,7 +14,7 @@
 //!
 //! `Opened`, `Synced` and `Removed` follow from the engines' answers and reports. The reasons are in `docs/dev/decisions/vpools.md`.
 
-use daos_dsm_service::table::{Event, Policy, Row, Step, View};
+use daos_dsm_base::replication::table::{Event, Policy, Row, Step, View};
 
 mod balance;
 mod places;

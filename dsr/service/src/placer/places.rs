@@ -5,7 +5,7 @@
 //! * A replica goes only to an engine of the pool that runs, and has room for the whole vpool.
 //! * Replicas of a vpool share as few fault domains as they can. After that an engine keeps to few partners, and then loads are even.
 
-use daos_dsm_service::table::{Event, Hints, Replica, Row, State};
+use daos_dsm_base::replication::table::{Event, Hints, Replica, Row, State};
 use uuid::Uuid;
 
 use super::round::{Placer, per_target};

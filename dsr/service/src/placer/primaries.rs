@@ -5,7 +5,7 @@
 //! * A term is ended here only if its engine has no lease any more, or has started again.
 //! * A secondary in sync is dropped only for a primary that lives. If both have failed, either may return first and serve.
 
-use daos_dsm_service::table::{Event, Presence, Replica, Row, State};
+use daos_dsm_base::replication::table::{Event, Presence, Replica, Row, State};
 
 use super::round::{Placer, per_target};
 

@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use daos_dsm_service::table::{Engine, Event, Replica, State};
+use daos_dsm_base::replication::table::{Engine, Event, Replica, State};
 
 use super::round::{Placer, per_target};
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use daos_dsm_service::table::{Engine, Event, Presence, Replica, Row, State, Step, View};
+use daos_dsm_base::replication::table::{Engine, Event, Presence, Replica, Row, State, Step, View};
 
 use super::states;
 

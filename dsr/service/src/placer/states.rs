@@ -7,7 +7,7 @@
 //! * Secondaries are written to, or count as incomplete, only while a primary serves. Without one nothing is acknowledged.
 //! * Each term, session and removal has a number of its own, which is higher than all before it.
 
-use daos_dsm_service::table::{Event, Replica, Row, State};
+use daos_dsm_base::replication::table::{Event, Replica, Row, State};
 use uuid::Uuid;
 
 /// The row after an event; `None` if the event is late, or not allowed in this state.

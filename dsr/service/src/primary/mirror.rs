@@ -19,8 +19,8 @@ use daos_dsm::{
         hosting::{ResyncPolicy, SessionReport, SessionTo, VpoolName},
     },
 };
-use daos_dsm_service as service;
-use daos_dsm_service::{DiskAlarm, MirrorNews, Work};
+use daos_dsm_base::replication::mirroring::{self, MirrorNews, Work};
+use daos_vos::DiskAlarm;
 use daos_xstream::{
     Bug, Change, Class, Clock, Copier, Doing, Env, MediaError, Spawn, Time, join_all,
     rpc::Endpoint,
@@ -92,7 +92,9 @@ impl<E: Env> Mirror<E> {
         let before = Stamp::replace(endpoint.env().media(), vpool, life).await?;
         let senders: Senders<E> = (0..secondaries.max(1)).map(|_| Sender::new(&endpoint, vpool)).collect();
         senders.iter().for_each(|sender| sender.begin(life, before.clone()));
-        let absences = Absences::inherit(endpoint.env(), vpool, life, before.as_ref()).await?;
+        let absences = Absences::inherit(endpoint.env(), vpool, life, before.as_ref()).await;
+        // Only the fence ends the background task of a sender.
+        let absences = absences.inspect_err(|_| senders.iter().for_each(Sender::fence))?;
         senders.iter().for_each(|sender| sender.track(&absences));
         let mirror = Rc::new_cyclic(|this| Self {
             absences,
@@ -151,7 +153,7 @@ impl<E: Env> Mirror<E> {
     pub fn carry_out(&self, path: &str, change: Change, own: Box<dyn FnOnce() -> Doing>) -> Doing {
         let (mirror, held) = (self.this(), self.changes.borrow().0.clone());
         debug_assert!(self.keeps_in_sync_set(), "a write misses a secondary that was reported as in sync");
-        let is_of_blocks = service::is_block_tier(path);
+        let is_of_blocks = daos_dsm_target::is_block_tier(path);
         let own = move || -> Doing {
             let doing = own();
             Box::pin(async move {
@@ -266,7 +268,7 @@ impl<E: Env> Mirror<E> {
     }
 }
 
-impl<E: Env> service::Mirror for Mirror<E> {
+impl<E: Env> mirroring::Mirror for Mirror<E> {
     fn resume(&self, sessions: Vec<SessionTo>) -> Work<Vec<u32>> {
         let mirror = self.this();
         Box::pin(async move {

@@ -3,7 +3,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Range, rc::Rc};
 
-use daos_dsm_service::is_heap;
+use daos_dsm_target::is_heap;
 use daos_xstream::{
     BLOCK_BYTES, Bug, Choose, Doing, Env, IoBuffer,
     rpc::{RpcError, Status},

@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
-use daos_dsm_service::{is_block_tier, is_heap};
+use daos_dsm_target::{is_block_tier, is_heap};
 use daos_xstream::{Class, Clock, Defect, Either, Env, MediaError, Spawn, race};
 
 use super::{

@@ -10,7 +10,7 @@
 use std::{ops::Range, rc::Rc};
 
 use daos_dsm::rpc::{control, hosting::VpoolName};
-use daos_dsm_service::{Host, Target};
+use daos_dsm_target::{Host, Target};
 use daos_xstream::{
     Change, Choose, Class, Copier, Doing, Either, Env, IoBuffer, MediaError, Mending, Spawn, race,
     rpc::{Endpoint, RpcError},
@@ -209,7 +209,7 @@ impl<E: Env> Sender<E> {
         self.0.repair.consult(replicas.map(|replica| Rc::new(self.0.new_session(replica, 0))).collect());
     }
 
-    /// See [`Mirror::salvage`](daos_dsm_service::Mirror::salvage).
+    /// See [`Mirror::salvage`](daos_dsm_base::replication::mirroring::Mirror::salvage).
     pub fn salvage(&self, removal: u64, replica: Destination) -> bool {
         self.0.salvage(removal, replica)
     }

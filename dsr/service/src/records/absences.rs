@@ -12,7 +12,7 @@ use std::{
 };
 
 use daos_dsm::rpc::{hosting::VpoolName, marks::Mark};
-use daos_dsm_service::is_block_tier;
+use daos_dsm_target::is_block_tier;
 use daos_xstream::{Defect, Env, Media, MediaError, sync::Semaphore};
 use serde::{Deserialize, Serialize};
 

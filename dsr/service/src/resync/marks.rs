@@ -1,7 +1,7 @@
 //! Whether the dirty regions of two replicas can be believed. They cannot if one disk has gone back.
 
 use daos_dsm::rpc::marks::Mark;
-use daos_dsm_service::read_mark;
+use daos_dsm_target::read_mark;
 use daos_xstream::{
     Defect, Env, both,
     rpc::{RpcError, Status},
@@ -88,7 +88,7 @@ impl<E: Env> Inner<E> {
         self.marks().map(|[found, _]| found)
     }
 
-    /// See [`Target::marks`](daos_dsm_service::Target::marks).
+    /// See [`Target::marks`](daos_dsm_target::Target::marks).
     pub fn marks(&self) -> Option<[Mark; 2]> {
         self.target()?.marks(self.vpool.pool)
     }

@@ -14,7 +14,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, ops::Range, rc::Rc};
 
-use daos_dsm_service::is_block_tier;
+use daos_dsm_target::is_block_tier;
 use daos_xstream::{
     Bug, Either, Env, MediaError, race,
     sync::{Permit, Semaphore},

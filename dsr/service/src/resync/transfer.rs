@@ -2,7 +2,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use daos_dsm_service::{is_block_tier, is_heap, is_log};
+use daos_dsm_target::{is_block_tier, is_heap, is_log};
 use daos_xstream::{
     BLOCK_BYTES, Bug, Clock, Defect, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, Spawn, both,
     is_zero, join_all,

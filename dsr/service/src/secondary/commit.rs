@@ -1,6 +1,6 @@
 //! A secondary applies a [commit](crate::wire::commit): it restores the zeros that have not travelled, and flushes once.
 
-use daos_dsm_service::is_log;
+use daos_dsm_target::is_log;
 use daos_xstream::{BLOCK_BYTES, Defect, Env, FileCommit, IoBuffer, MediaError, MediaFile};
 
 use super::held::Session;

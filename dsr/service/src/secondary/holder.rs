@@ -8,7 +8,7 @@
 use std::{cell::RefCell, collections::BTreeMap, ops::RangeInclusive, rc::Rc};
 
 use daos_dsm::rpc::{control, hosting::VpoolName, transit};
-use daos_dsm_service::{Host, read_mark};
+use daos_dsm_target::{Host, read_mark};
 use daos_xstream::{
     BLOCK_BYTES, Bug, Class, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions, RemoteBuffer, Spawn,
     rpc::{Endpoint, Request, Responder, Service, Status, module},
@@ -432,7 +432,7 @@ impl<E: Env> Service<E> for Holder<E> {
                 _ => Err((Status::NO_SUCH_PROCEDURE, String::new())),
             };
             if matches!(done, Err((Status::MEDIA_FAILED, _))) {
-                daos_dsm_service::DiskAlarm::of(&holder.env).raise();
+                daos_vos::DiskAlarm::of(&holder.env).raise();
             }
             match done {
                 Ok(answer) => responder.reply(&[&answer]),

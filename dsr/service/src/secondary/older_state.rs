@@ -3,7 +3,7 @@
 use std::{cell::RefCell, ops::Range, rc::Rc};
 
 use daos_dsm::rpc::hosting::VpoolName;
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 use daos_xstream::{Defect, Env, MediaError, sync::Semaphore};
 
 use super::undo::{self, Undo};

@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use daos_dsm_service::{is_block_tier, is_log};
+use daos_dsm_target::{is_block_tier, is_log};
 use daos_xstream::{Class, Env, Media, MediaError, Spawn};
 use uuid::Uuid;
 

@@ -20,8 +20,10 @@ use daos_dsm::{
     pool_map::TargetId,
     rpc::hosting::{ENDED, FOLDER, VpoolName},
 };
-use daos_dsm_service as service;
-use daos_dsm_service::{MirrorNews, Refusal, Replicas, Work};
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::mirroring::{self, MirrorNews, Replicas, Work},
+};
 use daos_xstream::{Change, Choose, Copier, Doing, Env, IoBuffer, Mending, rpc::Endpoint};
 use uuid::Uuid;
 
@@ -88,7 +90,7 @@ impl<E: Env> Replicas for Vpools<E> {
         term: u64,
         secondaries: usize,
         listener: Box<dyn Fn(MirrorNews)>,
-    ) -> Work<Result<Rc<dyn service::Mirror>, Refusal>> {
+    ) -> Work<Result<Rc<dyn mirroring::Mirror>, Refusal>> {
         let vpools = self.this();
         Box::pin(async move {
             if !vpools.holder.end(vpool, term).await {
@@ -98,7 +100,7 @@ impl<E: Env> Replicas for Vpools<E> {
             let mirror = Mirror::begin(&vpools, vpool, term, secondaries, listener).await?;
             let earlier = vpools.mirrors.borrow_mut().insert(vpool.folder(), mirror.clone());
             assert!(earlier.is_none_or(|earlier| earlier.is_fenced()), "two terms write to vpool {vpool}");
-            Ok(mirror as Rc<dyn service::Mirror>)
+            Ok(mirror as Rc<dyn mirroring::Mirror>)
         })
     }
 

@@ -150,7 +150,7 @@ impl Step {
         };
         match self {
             Self::Write { offset, length: length @ STREAM_WRITE_BYTES.., is_change: true, .. }
-                if daos_dsm_service::is_block_tier(path) =>
+                if daos_dsm_target::is_block_tier(path) =>
             {
                 part(*offset, (1 + STREAM_AHEAD) * length)
             }

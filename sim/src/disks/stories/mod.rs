@@ -9,7 +9,8 @@ mod replicas;
 mod reverts;
 
 use daos_drives::canaries::*;
-use daos_dsm_service::{BELIEVED_ROW, OVERWRITTEN_FORK, metadata_canaries::*};
+use daos_dsm_control::{BELIEVED_ROW, OVERWRITTEN_FORK};
+use daos_dsm_rdb::group::canaries::*;
 use daos_dsr_service::{BELIEVED_REGIONS, FORGOTTEN_UNDO};
 use daos_vos::UNASKED_FRAME;
 

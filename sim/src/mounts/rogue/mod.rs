@@ -22,7 +22,7 @@ use std::{
 
 use daos::{Acl, Client, DaosError, Pool, QuotaChange, QuotaLimit, QuotaSubject};
 use daos_dsm::rpc::module;
-use daos_dsm_service::rogue_canaries::{ENDLESS_WAIT, UNCHECKED_READER, UNLISTED_OPEN};
+use daos_dsm_base::rogue_canaries::{ENDLESS_WAIT, UNCHECKED_READER, UNLISTED_OPEN};
 use daos_xstream::{
     Class, Defect, Env, Spawn,
     rpc::{Endpoint, Opcode, Status},

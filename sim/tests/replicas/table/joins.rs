@@ -25,7 +25,7 @@ fn ask_leader(system: &System, opcode: Opcode, body: Vec<u8>) -> Result<(), Stat
 /// The report that an engine sends now.
 fn report_of(system: &System, rank: usize) -> Vec<u8> {
     let (node, config) = (&system.engines[rank], system.owner.config(rank));
-    let host = node.env(0).locals().get::<daos_dsm_service::Host<SimEnv>>().expect("it runs");
+    let host = node.env(0).locals().get::<daos_dsm_target::Host<SimEnv>>().expect("it runs");
     let join = Join {
         drive_faults: None,
         rank: rank as u32,
@@ -69,7 +69,7 @@ fn a_late_report_does_not_offer_a_drive_that_has_left() {
         offered()
     };
     assert_eq!(after_report(), before / 6 * 5);
-    system.sim.plant(daos_dsm_service::LATE_OFFER);
+    system.sim.plant(daos_dsm_control::LATE_OFFER);
     assert_eq!(after_report(), before);
 }
 

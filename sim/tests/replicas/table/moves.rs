@@ -1,7 +1,7 @@
 //! Moves and repairs that meet a late order, a loss of all power, a small engine, or a corrupt log.
 
 use daos_dsm::rpc::{hosting::HostOrder, target::Order};
-use daos_dsm_service::Host;
+use daos_dsm_target::Host;
 
 use super::*;
 

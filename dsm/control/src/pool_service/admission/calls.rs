@@ -12,13 +12,12 @@ use std::{
     time::Duration,
 };
 
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    rdb::{Batch, Table, records},
-    refusal::Refusal,
-};
+use crate::records;
 
 /// Requests that one log remembers.
 pub(super) const KNOWN_MAX: usize = 4096;

@@ -8,6 +8,9 @@
 
 use std::{cell::RefMut, rc::Rc, time::Duration};
 
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Table};
+use daos_dsm_target::check_awaited;
 use daos_xstream::{Bug, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
@@ -15,12 +18,7 @@ use super::{
     Admission,
     calls::{Calls, KNOWN_MAX},
 };
-use crate::{
-    pool_service::{Ask, state::PoolState},
-    rdb::{Batch, Table},
-    refusal::Refusal,
-    target::check_awaited,
-};
+use crate::pool_service::{Ask, state::PoolState};
 
 /// What the keys of the system's log begin with, among the records of the system.
 const SYSTEM_PREFIX: &[u8] = b"c ";

@@ -19,13 +19,15 @@ use daos_dsm::rpc::{
     credits::{CreditRequest, CreditVerb},
     module,
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::check_awaited;
 use daos_xstream::{
     Clock, Defect, Either, Env, Time, race,
     sync::{Budget, Semaphore, Share},
 };
 
 use super::Admission;
-use crate::{pool_service::Ask, refusal::Refusal, target::check_awaited};
+use crate::pool_service::Ask;
 
 /// Requests begin in the order of their arrival, as they do at targets with this defect.
 const FIRST_COME: Defect = Defect::Named("first-come");

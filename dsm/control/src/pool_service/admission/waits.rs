@@ -8,6 +8,8 @@
 use std::{pin::pin, time::Duration};
 
 use daos_dsm::access::Capabilities;
+use daos_dsm_base::{refusal::Refusal, user_places::UserPlaces, wait_canaries::UNLIMITED_WAITS};
+use daos_dsm_target::check_awaited;
 use daos_xstream::{
     Clock, Env,
     rpc::{BulkRoom, Responder, Status},
@@ -16,13 +18,7 @@ use daos_xstream::{
 };
 
 use super::Admission;
-use crate::{
-    pool_service::{Ask, state::PoolState},
-    refusal::Refusal,
-    target::check_awaited,
-    user_places::UserPlaces,
-    wait_canaries::UNLIMITED_WAITS,
-};
+use crate::pool_service::{Ask, state::PoolState};
 
 /// Requests of one user that have slow orders at the targets.
 const SLOW_ORDERS_MAX: usize = 4;

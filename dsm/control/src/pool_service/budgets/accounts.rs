@@ -10,17 +10,13 @@
 
 use std::{collections::BTreeMap, iter::once};
 
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Rdb, Table};
 use daos_xstream::Env;
 use uuid::Uuid;
 
 use super::tally::Tally;
-use crate::{
-    rdb::{
-        Batch, Rdb, Table,
-        records::{self, Kind},
-    },
-    refusal::Refusal,
-};
+use crate::records::{self, Kind};
 
 /// The account of the pool's attributes. No container has this UUID.
 pub const POOL_ACCOUNT: Uuid = Uuid::nil();

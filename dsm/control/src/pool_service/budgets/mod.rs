@@ -18,6 +18,8 @@ use daos_dsm::{
     access::Capabilities,
     rpc::quotas::{QuotaAmount, QuotaLimit, QuotaSubject},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Room};
 use daos_types::show_size;
 use daos_xstream::{Defect, Env, rpc::Status};
 use uuid::Uuid;
@@ -30,10 +32,7 @@ use super::{
     quotas::Ledger,
     state::{PoolState, Tables},
 };
-use crate::{
-    rdb::{Batch, Room, records::PoolHandleRecord},
-    refusal::Refusal,
-};
+use crate::records::PoolHandleRecord;
 
 mod accounts;
 mod tally;

@@ -1,6 +1,8 @@
 //! What was last done to a container. The record is stored in the batch of the command that it tells of.
 
 use daos_dsm::access::{Capabilities, Resource, Rights};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::TICK_MS;
 use daos_types::Epoch;
 use daos_xstream::Env;
 use uuid::Uuid;
@@ -8,9 +10,7 @@ use uuid::Uuid;
 use super::{Command, applying::Commands};
 use crate::{
     pool_service::state::{PoolState, Tables},
-    rdb::records::Activity,
-    refusal::Refusal,
-    target::TICK_MS,
+    records::Activity,
 };
 
 impl<E: Env> Commands<E> {

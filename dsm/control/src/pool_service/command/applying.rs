@@ -2,18 +2,16 @@
 
 use std::rc::Rc;
 
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Clock, Env};
 
 use super::Command;
-use crate::{
-    pool_service::{
-        Ask,
-        budgets::Budgets,
-        leadership::Leadership,
-        state::{PoolState, Removal},
-        time_of_day::TimeOfDay,
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask,
+    budgets::Budgets,
+    leadership::Leadership,
+    state::{PoolState, Removal},
+    time_of_day::TimeOfDay,
 };
 
 /// Applies the commands of requests.

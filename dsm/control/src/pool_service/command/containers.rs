@@ -11,6 +11,8 @@ use daos_dsm::{
         quotas::QuotaSubject,
     },
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::{Bug, Env, Time, rpc::Status};
 use uuid::Uuid;
 
@@ -21,11 +23,7 @@ use crate::{
         quotas::QuotaRecord,
         state::{ContainerState, Destruction, PoolState, Tables, with_acl},
     },
-    rdb::{
-        Batch, Table,
-        records::{self, ContainerRecord, ContainerSettings, Kind},
-    },
-    refusal::Refusal,
+    records::{self, ContainerRecord, ContainerSettings, Kind},
 };
 
 impl<E: Env> PoolState<E> {

@@ -4,15 +4,13 @@ use daos_dsm::{
     epochs::{Before, ContainerEpochs},
     rpc::control::ContainerKind,
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::Batch;
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
-use crate::{
-    pool_service::state::{ContainerState, PoolState, Tables},
-    rdb::Batch,
-    refusal::Refusal,
-};
+use crate::pool_service::state::{ContainerState, PoolState, Tables};
 
 impl<E: Env> PoolState<E> {
     pub(super) fn hold(

@@ -4,6 +4,8 @@ use daos_dsm::{
     access::{Capabilities, Resource, Rights},
     rpc::control::ContainerKind,
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::Table;
 use daos_types::Epoch;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
@@ -15,11 +17,7 @@ use crate::{
         limits::one_more,
         state::{OpenHandle, PoolState, Removal, Tables, access_denied, open_denied},
     },
-    rdb::{
-        Table,
-        records::{self, Kind, PoolHandleRecord},
-    },
-    refusal::Refusal,
+    records::{self, Kind, PoolHandleRecord},
 };
 
 impl<E: Env> PoolState<E> {

@@ -31,6 +31,14 @@ use daos_dsm::{
         quotas::{QuotaLimit, QuotaSubject},
     },
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{
+        floor::Floor,
+        table::{Replica, Row},
+    },
+};
+use daos_dsm_rdb::{Batch, Table};
 use daos_types::{Cookie, Epoch, EpochRange};
 use daos_xstream::Env;
 use serde::{Deserialize, Serialize};
@@ -42,17 +50,9 @@ use super::{
     quotas::{Debt, QuotaRecord},
     state::{PoolState, Removal},
 };
-use crate::{
-    floor::Floor,
-    rdb::{
-        Batch, Table,
-        records::{
-            self, ContainerRecord, ContainerSettings, HandleFlags, Kind, PoolHandleRecord, SnapshotRecord,
-            TableRecord,
-        },
-    },
-    refusal::Refusal,
-    table::{Replica, Row},
+use crate::records::{
+    self, ContainerRecord, ContainerSettings, HandleFlags, Kind, PoolHandleRecord, SnapshotRecord,
+    TableRecord,
 };
 
 mod activity;

@@ -4,21 +4,23 @@ use daos_dsm::{
     access::{Acl, Capabilities, Resource},
     pool_map::PoolMap,
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{
+        floor::Floor,
+        table::{Replica, Row},
+    },
+};
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::Env;
 use uuid::Uuid;
 
 use crate::{
-    floor::Floor,
     pool_service::{
         map_records,
         state::{PoolState, Tables, with_acl},
     },
-    rdb::{
-        Batch, Table,
-        records::{self, Kind, PoolRecord, TableRecord},
-    },
-    refusal::Refusal,
-    table::{Replica, Row},
+    records::{self, Kind, PoolRecord, TableRecord},
 };
 
 /// Writes rows of a pool's table into a batch.

@@ -1,6 +1,8 @@
 //! Commands that change hard quotas, debts, credits and budgets.
 
 use daos_dsm::rpc::quotas::{QuotaLimit, QuotaSubject};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::Table;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
@@ -10,11 +12,7 @@ use crate::{
         quotas::{Debt, Ledger, QuotaRecord},
         state::{PoolState, Tables},
     },
-    rdb::{
-        Table,
-        records::{self, Kind},
-    },
-    refusal::Refusal,
+    records::{self, Kind},
 };
 
 impl<E: Env> PoolState<E> {

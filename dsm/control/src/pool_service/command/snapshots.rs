@@ -1,6 +1,8 @@
 //! Commands that keep snapshots, give them up, and change their identities.
 
 use daos_dsm::rpc::control::ContainerKind;
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::Table;
 use daos_types::Epoch;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
@@ -11,11 +13,7 @@ use crate::{
         limits::one_more,
         state::{PoolState, Tables},
     },
-    rdb::{
-        Table,
-        records::{self, Kind, SnapshotRecord},
-    },
-    refusal::Refusal,
+    records::{self, Kind, SnapshotRecord},
 };
 
 impl<E: Env> PoolState<E> {

@@ -7,17 +7,15 @@
 //! * The mark is stored in the batch of its command, from feature level 3 on.
 //! * It ends only when somebody who is no stranger names the owner.
 
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::Env;
 use uuid::Uuid;
 
 use super::{Command, applying::Commands};
 use crate::{
     pool_service::state::PoolState,
-    rdb::{
-        Batch, Table,
-        records::{self, Kind},
-    },
-    refusal::Refusal,
+    records::{self, Kind},
 };
 
 /// A container, and its stranger from now on.

@@ -16,18 +16,16 @@ use daos_dsm::{
         target::Order,
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::Epoch;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
 use super::Containers;
-use crate::{
-    pool_service::{
-        Ask,
-        command::{Command, Open},
-        state::{OpenHandle, PoolState, Tables},
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask,
+    command::{Command, Open},
+    state::{OpenHandle, PoolState, Tables},
 };
 
 /// How far a mirrored container is behind its source.

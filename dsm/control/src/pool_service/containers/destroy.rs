@@ -14,17 +14,15 @@ use daos_dsm::rpc::{
     control::{ContainerDestroy, Name},
     target::Order,
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, Time, race, rpc::Status};
 use uuid::Uuid;
 
 use super::Containers;
-use crate::{
-    pool_service::{
-        Ask, RETRY_INTERVAL,
-        command::Command,
-        state::{Destruction, PoolState, unless_reserved},
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask, RETRY_INTERVAL,
+    command::Command,
+    state::{Destruction, PoolState, unless_reserved},
 };
 
 /// The longest pause before the destruction of a container is tried again.

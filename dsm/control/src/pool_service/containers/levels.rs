@@ -10,13 +10,11 @@ use daos_dsm::{
         control::{ContainerCreate, Name},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 
 use super::Containers;
-use crate::{
-    pool_service::{Ask, state::PoolState},
-    refusal::Refusal,
-};
+use crate::pool_service::{Ask, state::PoolState};
 
 /// A pool, and a level of it.
 type Needed<E> = (Rc<PoolState<E>>, u8);

@@ -19,6 +19,7 @@ use daos_dsm::{
         history::CONFINED,
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
@@ -31,10 +32,7 @@ use super::{
     state::{no_container, unless_reserved},
     time_of_day::TimeOfDay,
 };
-use crate::{
-    rdb::records::{self, ContainerRecord},
-    refusal::Refusal,
-};
+use crate::records::{self, ContainerRecord};
 
 mod copies;
 mod destroy;

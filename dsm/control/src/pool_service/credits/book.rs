@@ -14,17 +14,15 @@
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::credits::{CallSlot, CreditReply, Draw};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Rdb, Table};
 use daos_xstream::{Env, Time, sync::Notify};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
     pool_service::state::Tables,
-    rdb::{
-        Batch, Rdb, Table,
-        records::{self, Kind},
-    },
-    refusal::Refusal,
+    records::{self, Kind},
 };
 
 /// Calls whose draws one credit remembers.

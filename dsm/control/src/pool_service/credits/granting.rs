@@ -17,6 +17,7 @@ use daos_dsm::{
         target::{Answer, Order},
     },
 };
+use daos_dsm_base::{quota_canaries::FORGOTTEN_CREDIT, refusal::Refusal};
 use daos_xstream::{Clock, Env, Time, rpc::Status, timeout};
 use uuid::Uuid;
 
@@ -24,14 +25,10 @@ use super::{
     Credits,
     book::{CreditRecord, Margins},
 };
-use crate::{
-    pool_service::{
-        Ask,
-        command::Command,
-        state::{PoolState, Tables},
-    },
-    quota_canaries::FORGOTTEN_CREDIT,
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask,
+    command::Command,
+    state::{PoolState, Tables},
 };
 
 /// The least time between two rounds that look for more room, and the same in a pool of many vpools.

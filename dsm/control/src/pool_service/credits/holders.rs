@@ -10,14 +10,12 @@ use daos_dsm::{
     alias::alias_of,
     rpc::{credits::Draw, target::Order},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, join_all};
 use uuid::Uuid;
 
 use super::{Credits, book::Drawing, recall::recalling};
-use crate::{
-    pool_service::{command::Command, state::PoolState},
-    refusal::Refusal,
-};
+use crate::pool_service::{command::Command, state::PoolState};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -8,15 +8,12 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::quotas::QuotaSubject;
+use daos_dsm_base::{quota_canaries::FORGOTTEN_CREDIT, refusal::Refusal};
 use daos_xstream::{Clock, Env, rpc::Status, sync::Notify, timeout};
 use uuid::Uuid;
 
 use super::book::{Book, Embargo};
-use crate::{
-    pool_service::{leadership::Leadership, state::PoolState},
-    quota_canaries::FORGOTTEN_CREDIT,
-    refusal::Refusal,
-};
+use crate::pool_service::{leadership::Leadership, state::PoolState};
 
 /// How long a change of limits waits for a recall before its client has to ask again.
 const DRAIN_MAX: Duration = Duration::from_secs(5);

@@ -9,6 +9,8 @@ use daos_dsm::{
     access::Capabilities,
     rpc::history::{IdentityRequest, SnapshotIdentity},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::Table;
 use daos_types::Epoch;
 use daos_xstream::{Env, Rng};
 use serde::de::DeserializeOwned;
@@ -16,11 +18,7 @@ use serde::de::DeserializeOwned;
 use super::Epochs;
 use crate::{
     pool_service::{Ask, command::Command, state::PoolState},
-    rdb::{
-        Table,
-        records::{self, Kind},
-    },
-    refusal::Refusal,
+    records::{self, Kind},
 };
 
 /// Identities of one container that outlast their snapshots. The oldest goes first.

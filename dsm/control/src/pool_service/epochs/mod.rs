@@ -20,6 +20,8 @@ use daos_dsm::{
     },
     timeline::ClockLog,
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::{SPREAD_MS, TICK_MS};
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::{Clock, Env, rpc::Status, timeout};
 use uuid::Uuid;
@@ -34,11 +36,7 @@ use super::{
     state::PoolState,
     time_of_day::TimeOfDay,
 };
-use crate::{
-    clock_canaries::COUNTED_GAP,
-    refusal::Refusal,
-    target::{SPREAD_MS, TICK_MS},
-};
+use crate::clock_canaries::COUNTED_GAP;
 
 mod identities;
 mod schedules;
@@ -171,7 +169,7 @@ impl<E: Env> Epochs<E> {
                         return Ok(());
                     }
                     if now >= end || !ask.responder.is_wanted() {
-                        if self.env.has_defect(crate::rogue_canaries::ENDLESS_WAIT) {
+                        if self.env.has_defect(daos_dsm_base::rogue_canaries::ENDLESS_WAIT) {
                             std::future::pending::<()>().await;
                         }
                         return Err(Status::TIMED_OUT.into());

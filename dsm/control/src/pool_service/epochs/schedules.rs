@@ -14,6 +14,7 @@ use daos_dsm::{
     },
     timeline::JUMP_MS,
 };
+use daos_dsm_base::{refusal::Refusal, wait_canaries::GREEDY_SCHEDULES};
 use daos_types::Epoch;
 use daos_xstream::{Clock, Env, Rng, Time, race, rpc::Status};
 use uuid::Uuid;
@@ -22,9 +23,7 @@ use super::Epochs;
 use crate::{
     clock_canaries::STUCK_SCHEDULE,
     pool_service::{command::Command, state::PoolState},
-    rdb::records::SnapshotRecord,
-    refusal::Refusal,
-    wait_canaries::GREEDY_SCHEDULES,
+    records::SnapshotRecord,
 };
 
 /// How long the schedules of one owner are followed before those of the next.

@@ -18,6 +18,8 @@ use daos_dsm::{
         target::Order,
     },
 };
+use daos_dsm_base::{refusal::Refusal, wait_canaries::WAITING_TARGETS};
+use daos_dsm_target::{SPREAD_MS, TICK_MS};
 use daos_types::Epoch;
 use daos_xstream::{Bug, Clock, Env, rpc::Status};
 use uuid::Uuid;
@@ -25,10 +27,7 @@ use uuid::Uuid;
 use super::Epochs;
 use crate::{
     pool_service::{Ask, command::Command, state::PoolState},
-    rdb::records::{self, SnapshotRecord},
-    refusal::Refusal,
-    target::{SPREAD_MS, TICK_MS},
-    wait_canaries::WAITING_TARGETS,
+    records::{self, SnapshotRecord},
 };
 
 /// How far an epoch may lie ahead. A time within the present tick lies above its epoch, and the caller's clock may be ahead.

@@ -11,18 +11,16 @@ use daos_dsm::{
         target::{HandleInfo, Order},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::{Bug, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::Handles;
-use crate::{
-    pool_service::{
-        Ask, Targets,
-        command::Command,
-        state::{Missed, PoolState},
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask, Targets,
+    command::Command,
+    state::{Missed, PoolState},
 };
 
 impl<E: Env> Handles<E> {

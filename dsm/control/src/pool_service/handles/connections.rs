@@ -6,6 +6,7 @@ use daos_dsm::{
     access::{Capabilities, User},
     rpc::control::{PoolConnect, PoolConnected, PoolEvict},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
 use uuid::Uuid;
 
@@ -16,8 +17,7 @@ use crate::{
         command::Command,
         state::{PoolState, access_denied},
     },
-    rdb::records::PoolHandleRecord,
-    refusal::Refusal,
+    records::PoolHandleRecord,
 };
 
 impl<E: Env> Handles<E> {

@@ -10,16 +10,14 @@ use daos_dsm::{
     alias::alias_of,
     rpc::target::{Answer, Order},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Clock, Env, Spawn, Time, race};
 use uuid::Uuid;
 
 use super::Handles;
-use crate::{
-    pool_service::{
-        RETRY_INTERVAL, Targets,
-        state::{Owner, PoolState, Tables},
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    RETRY_INTERVAL, Targets,
+    state::{Owner, PoolState, Tables},
 };
 
 /// How long a pool handle stays whose user has said nothing since another engine leads the services. He may need nothing of them.

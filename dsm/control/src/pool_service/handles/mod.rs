@@ -16,6 +16,7 @@ use daos_dsm::{
     epochs::EpochState,
     rpc::{control::ContainerKind, target::HandleInfo},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::Epoch;
 use daos_xstream::{
     Clock, Env, PeerId,
@@ -28,7 +29,6 @@ use super::{
     admission::Admission, command::Commands, leadership::Leadership, pools::Pools, state::PoolState,
     time_of_day::TimeOfDay,
 };
-use crate::refusal::Refusal;
 
 mod closing;
 mod connections;

@@ -16,16 +16,14 @@ use daos_dsm::{
     access::Capabilities,
     rpc::control::{ContainerKind, RightToCache},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Clock, Env};
 use uuid::Uuid;
 
 use super::Handles;
-use crate::{
-    pool_service::{
-        Ask,
-        state::{ContainerState, PoolState},
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask,
+    state::{ContainerState, PoolState},
 };
 
 /// How long it is lent.

@@ -13,17 +13,15 @@ use daos_dsm::{
         handles::{Evicts, OpenMode},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
 use super::Handles;
-use crate::{
-    pool_service::{
-        Ask,
-        command::Open,
-        state::{OpenHandle, PoolState, Tables, open_denied},
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask,
+    command::Open,
+    state::{OpenHandle, PoolState, Tables, open_denied},
 };
 
 const READING: Capabilities =

@@ -10,6 +10,7 @@ use daos_dsm::{
         target::{HandleInfo, Order},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::Cookie;
 use daos_xstream::{Env, Rng, rpc::Status};
 use uuid::Uuid;
@@ -21,8 +22,7 @@ use crate::{
         command::{Command, Open},
         state::{PoolState, Tables, no_container, unless_reserved},
     },
-    rdb::records::{self, HandleFlags},
-    refusal::Refusal,
+    records::{self, HandleFlags},
 };
 
 impl<E: Env> Handles<E> {
@@ -105,7 +105,7 @@ impl<E: Env> Handles<E> {
             {
                 Capabilities::READ.with(Capabilities::WRITE)
             }
-            _ if self.env.has_defect(crate::rogue_canaries::UNLISTED_OPEN) => Capabilities::READ,
+            _ if self.env.has_defect(daos_dsm_base::rogue_canaries::UNLISTED_OPEN) => Capabilities::READ,
             _ => Capabilities::NONE,
         }
     }

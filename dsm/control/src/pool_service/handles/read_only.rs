@@ -3,13 +3,11 @@
 use std::rc::Rc;
 
 use daos_dsm::access::Capabilities;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 
 use super::Handles;
-use crate::{
-    pool_service::state::{PoolState, Tables},
-    refusal::Refusal,
-};
+use crate::pool_service::state::{PoolState, Tables};
 
 impl Tables {
     pub fn is_read_only(&self) -> bool {

@@ -15,6 +15,7 @@ use daos_dsm::{
     access::Capabilities,
     rpc::control::{Label, Name},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{
     Env,
     rpc::{Responder, Status},
@@ -25,7 +26,6 @@ use super::{
     Ask,
     state::{Owner, PoolState},
 };
-use crate::refusal::Refusal;
 
 mod findings;
 mod index;

@@ -7,13 +7,11 @@ use daos_dsm::{
         control::{SetAcl, SwapAcl},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 
 use super::Properties;
-use crate::{
-    pool_service::{Ask, command::Command},
-    refusal::Refusal,
-};
+use crate::pool_service::{Ask, command::Command};
 
 impl<E: Env> Properties<E> {
     /// The owner and the access list of a pool.

@@ -4,15 +4,13 @@ use daos_dsm::{
     access::Capabilities,
     rpc::control::{AttributesGet, AttributesReply, AttributesSet, page},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::Table;
 use daos_xstream::Env;
 use uuid::Uuid;
 
 use super::Properties;
-use crate::{
-    pool_service::{Ask, command::Command, state::PoolState},
-    rdb::Table,
-    refusal::Refusal,
-};
+use crate::pool_service::{Ask, command::Command, state::PoolState};
 
 impl<E: Env> Properties<E> {
     /// Changes attributes of a pool.

@@ -12,6 +12,7 @@ use daos_dsm::{
     access::Capabilities,
     rpc::{control::PropertiesSet, quotas::QuotaSubject, target::Order},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 
 use super::{
@@ -23,7 +24,6 @@ use super::{
     quotas::Quotas,
     time_of_day::TimeOfDay,
 };
-use crate::refusal::Refusal;
 
 mod acl;
 mod attributes;

@@ -4,17 +4,15 @@ use daos_dsm::{
     access::{Capabilities, Identity},
     rpc::control::{ContainerSetOwner, SetOwner},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 use uuid::Uuid;
 
 use super::Properties;
-use crate::{
-    pool_service::{
-        Ask,
-        command::Command,
-        state::{PoolState, no_container},
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask,
+    command::Command,
+    state::{PoolState, no_container},
 };
 
 impl<E: Env> Properties<E> {

@@ -4,13 +4,11 @@ use daos_dsm::{
     access::{Capabilities, User},
     rpc::quotas::{BUDGETS_AT_ONCE, BudgetQuery, BudgetSet, QuotaAmount, QuotaSubject},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 
 use super::Quotas;
-use crate::{
-    pool_service::{Ask, command::Command},
-    refusal::Refusal,
-};
+use crate::pool_service::{Ask, command::Command};
 
 fn unless_user(subject: QuotaSubject) -> Result<(), Refusal> {
     match subject {

@@ -9,17 +9,15 @@ use daos_dsm::{
         quotas::{QuotaAmount, QuotaLimit, QuotaSubject},
     },
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Rdb, Table};
 use daos_xstream::{Env, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
     pool_service::{Limits, state::Tables},
-    rdb::{
-        Batch, Rdb, Table,
-        records::{self, Kind},
-    },
-    refusal::Refusal,
+    records::{self, Kind},
 };
 
 /// The limits that an administrator has set for one subject.

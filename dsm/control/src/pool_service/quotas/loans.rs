@@ -21,6 +21,8 @@ use daos_dsm::rpc::{
     quotas::QuotaSubject,
     target::{Answer, Order},
 };
+use daos_dsm_base::{quota_canaries::FORGOTTEN_LOAN, refusal::Refusal};
+use daos_dsm_target::TICK_MS;
 use daos_types::show_size;
 use daos_xstream::{
     Clock, Env, Time, join_all,
@@ -34,14 +36,9 @@ use super::{
     ledger::Debt,
     own::{KEPT_PART, YOUNG_FOR, reached},
 };
-use crate::{
-    pool_service::{
-        command::Command,
-        state::{PoolState, Tables},
-    },
-    quota_canaries::FORGOTTEN_LOAN,
-    refusal::Refusal,
-    target::TICK_MS,
+use crate::pool_service::{
+    command::Command,
+    state::{PoolState, Tables},
 };
 
 /// Each purpose after the first may go beyond a quota by one more part of so many.

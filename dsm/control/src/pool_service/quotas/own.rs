@@ -19,19 +19,17 @@ use daos_dsm::{
         target::{Answer, Order},
     },
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::TICK_MS;
 use daos_types::show_size;
 use daos_xstream::{Clock, Env, Time, rpc::Status, sync::Semaphore};
 use uuid::Uuid;
 
 use super::Quotas;
-use crate::{
-    pool_service::{
-        credits::{Embargo, recalling, to_keep},
-        state::PoolState,
-        surveys::Rounds,
-    },
-    refusal::Refusal,
-    target::TICK_MS,
+use crate::pool_service::{
+    credits::{Embargo, recalling, to_keep},
+    state::PoolState,
+    surveys::Rounds,
 };
 
 /// Each step keeps this part of the history.

@@ -20,6 +20,7 @@ use daos_dsm::{
         },
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::show_size;
 use daos_xstream::{Clock, Env, rpc::Status, sync::Share};
 use uuid::Uuid;
@@ -29,14 +30,11 @@ use super::{
     ledger::{Debt, Ledger, QuotaRecord},
     loans::{Weighing, weigh},
 };
-use crate::{
-    pool_service::{
-        Ask,
-        command::Command,
-        credits::Drained,
-        state::{PoolState, no_container},
-    },
-    refusal::Refusal,
+use crate::pool_service::{
+    Ask,
+    command::Command,
+    credits::Drained,
+    state::{PoolState, no_container},
 };
 
 /// Subjects that are counted for one page of a report.

@@ -6,15 +6,13 @@
 use std::collections::BTreeMap;
 
 use daos_dsm::rpc::s3::{S3Key, id_prefix};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Rdb, Room, Table};
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
 use super::S3Access;
-use crate::{
-    pool_service::limits::one_more,
-    rdb::{Batch, Rdb, Room, Table, records},
-    refusal::Refusal,
-};
+use crate::{pool_service::limits::one_more, records};
 
 const KEYS_OF_USER_MAX: usize = 16;
 

@@ -15,6 +15,7 @@ use daos_dsm::{
         s3::{Export, S3Request},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 
@@ -27,7 +28,6 @@ use super::{
     pools::Pools,
     state::Tables,
 };
-use crate::refusal::Refusal;
 
 mod keys;
 

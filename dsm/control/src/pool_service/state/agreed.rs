@@ -7,6 +7,10 @@ use daos_dsm::{
     pool_map::PoolMap,
     rpc::control::{ContainerKind, History, PropertiesSet},
 };
+use daos_dsm_rdb::{
+    Batch, Rdb, Table,
+    group::{Carrier, Founding, Group, Session, open},
+};
 use daos_types::{Cookie, Epoch};
 use daos_vos::MediaKind;
 use daos_xstream::{
@@ -22,13 +26,9 @@ use crate::{
         Limits, Reach,
         command::{Command, Open},
     },
-    rdb::{
-        Batch, Rdb, Table,
-        group::{Carrier, Founding, Group, Session, open},
-        records::{
-            self, ContainerRecord, ContainerSettings, HandleFlags, PoolHandleRecord, PoolRecord,
-            SnapshotRecord, StoredProperties,
-        },
+    records::{
+        self, ContainerRecord, ContainerSettings, HandleFlags, PoolHandleRecord, PoolRecord, SnapshotRecord,
+        StoredProperties,
     },
 };
 

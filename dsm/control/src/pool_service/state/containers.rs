@@ -6,6 +6,11 @@ use daos_dsm::{
     epochs::ContainerEpochs,
     rpc::control::{ContainerProperties, Label, Name, Schedule},
 };
+use daos_dsm_base::{
+    refusal::{Refusal, reserved},
+    reserved::is_reserved,
+};
+use daos_dsm_rdb::{Batch, Table};
 use daos_types::Epoch;
 use daos_xstream::{Env, Time, rpc::Status};
 use uuid::Uuid;
@@ -13,13 +18,9 @@ use uuid::Uuid;
 use super::{PoolState, Tables, handles::OpenHandle, history::Ages};
 use crate::{
     pool_service::quotas::Sharing,
-    rdb::{
-        Batch, Table, is_reserved,
-        records::{
-            self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord, StoredProperties,
-        },
+    records::{
+        self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord, StoredProperties,
     },
-    refusal::{Refusal, reserved},
 };
 
 /// One container.

@@ -4,6 +4,7 @@ use daos_dsm::{
     access::Capabilities,
     rpc::{control::ContainerKind, target::HandleInfo},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::{Cookie, Epoch, EpochRange};
 use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
@@ -11,8 +12,7 @@ use uuid::Uuid;
 use super::{PoolState, Tables};
 use crate::{
     pool_service::budgets::{HANDLE_BYTES, weight_of_connection},
-    rdb::records::{HandleFlags, PoolHandleRecord},
-    refusal::Refusal,
+    records::{HandleFlags, PoolHandleRecord},
 };
 
 /// The tag of all that is written in timed containers.

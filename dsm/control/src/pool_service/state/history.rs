@@ -10,11 +10,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use daos_dsm::{rpc::control::ContainerKind, timeline::ClockLog};
+use daos_dsm_target::TICK_MS;
 use daos_types::{Epoch, EpochRange};
 use daos_xstream::Time;
 
 use super::{containers::ContainerState, handles::OpenHandle};
-use crate::target::TICK_MS;
 
 /// Committed epochs whose time is remembered.
 const SAMPLES_MAX: usize = 64;
@@ -133,7 +133,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::rdb::records::{ContainerRecord, ContainerSettings, HandleFlags};
+    use crate::records::{ContainerRecord, ContainerSettings, HandleFlags};
     use daos_dsm::{
         access::{Acl, Capabilities, Identity, Ownership},
         epochs::ContainerEpochs,

@@ -9,6 +9,8 @@ use daos_dsm::{
         quotas::{QuotaLimit, QuotaSubject},
     },
 };
+use daos_dsm_base::{refusal::Refusal, replication::table::Replica, reserved::is_reserved};
+use daos_dsm_rdb::{Batch, Rdb, Table};
 use daos_types::Epoch;
 use daos_xstream::{Env, Time, rpc::Status};
 use uuid::Uuid;
@@ -27,12 +29,7 @@ use crate::{
         credits::Book,
         handles::WAITED_FOR,
     },
-    rdb::{
-        Batch, Rdb, Table, is_reserved,
-        records::{self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord},
-    },
-    refusal::Refusal,
-    table::Replica,
+    records::{self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord},
 };
 
 impl<E: Env> PoolState<E> {

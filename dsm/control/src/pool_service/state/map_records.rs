@@ -6,17 +6,13 @@
 //!   the pool lives.
 
 use daos_dsm::pool_map::{Domain, PoolMap, PoolMapChanges, Target};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Rdb, Table};
 use daos_xstream::{Env, rpc::Status};
 use serde::{Deserialize, Serialize};
 
 use super::incomplete;
-use crate::{
-    rdb::{
-        Batch, Rdb, Table,
-        records::{self, Kind},
-    },
-    refusal::Refusal,
-};
+use crate::records::{self, Kind};
 
 /// Targets, or fault domains, of a part. A pool with no more has no parts.
 const PART: usize = 256;

@@ -30,6 +30,14 @@ use daos_dsm::{
         quotas::{QuotaLimit, QuotaSubject},
     },
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{
+        floor::Floor,
+        table::{Replica, Row},
+    },
+};
+use daos_dsm_rdb::Rdb;
 use daos_xstream::{Env, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
@@ -43,15 +51,7 @@ use super::{
     quotas::{Ledger, Locks},
     surveys::Surveys,
 };
-use crate::{
-    floor::Floor,
-    rdb::{
-        Rdb,
-        records::{self, Kind, PoolHandleRecord, PoolRecord, TableRecord},
-    },
-    refusal::Refusal,
-    table::{Replica, Row},
-};
+use crate::records::{self, Kind, PoolHandleRecord, PoolRecord, TableRecord};
 
 mod containers;
 mod handles;

@@ -4,14 +4,15 @@
 //!
 //! * A user's groups are those of the connection that opened the pool handle. They are stored with the handle.
 //! * Data, properties and the pool's `c` and `d` depend on the handle, and so on the list at the time of opening.
-//!   Lists, owners and a container's `d` depend on the present list, but for a [giver](crate::rdb::records::Activity::giver).
+//!   Lists, owners and a container's `d` depend on the present list, but for a [giver](crate::records::Activity::giver).
 
 use daos_dsm::access::{Acl, Capabilities, Denied, Ownership, Resource, Rights, User};
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::rpc::Status;
 use uuid::Uuid;
 
 use super::Tables;
-use crate::{rdb::records::PoolHandleRecord, refusal::Refusal};
+use crate::records::PoolHandleRecord;
 
 /// The refusal to connect to a pool, or to open a container for its list.
 pub fn access_denied(denied: Denied) -> Refusal {

@@ -6,6 +6,7 @@ use daos_dsm::{
     pool_map::{NewTarget, PoolMap, TargetId},
     rpc::control::{Label, Name},
 };
+use daos_dsm_rdb::{Batch, Rdb, Table};
 use daos_types::{Cookie, Epoch};
 use daos_vos::{MediaKind, PageCache, Pool, PoolOptions};
 use daos_xstream::{Time, rpc::Status};
@@ -15,10 +16,7 @@ use uuid::Uuid;
 use super::PoolState;
 use crate::{
     pool_service::{Limits, Reach, command::Command, credits::CreditRecord},
-    rdb::{
-        Batch, Rdb, Table,
-        records::{self, ContainerRecord, HandleFlags, HandleRecord, Kind, PoolHandleRecord, PoolRecord},
-    },
+    records::{self, ContainerRecord, HandleFlags, HandleRecord, Kind, PoolHandleRecord, PoolRecord},
 };
 
 /// Handles and snapshots of every container.

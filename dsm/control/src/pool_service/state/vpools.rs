@@ -3,19 +3,18 @@
 use std::collections::BTreeSet;
 
 use daos_dsm::pool_map::{PoolMap, TargetId};
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{floor::Floor, table::Row},
+};
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::Env;
 use uuid::Uuid;
 
 use super::{PoolState, Tables};
 use crate::{
-    floor::Floor,
     pool_service::{Targets, command::put_rows},
-    rdb::{
-        Batch, Table,
-        records::{self, Kind, TableRecord},
-    },
-    refusal::Refusal,
-    table::Row,
+    records::{self, Kind, TableRecord},
 };
 
 impl<E: Env> PoolState<E> {

@@ -8,11 +8,11 @@ use daos_dsm::rpc::{
     node::NodeCall,
     properties::PropertiesRequest,
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 
 use crate::{
     pool_service::{Ask, answer},
-    refusal::Refusal,
     system::System,
 };
 

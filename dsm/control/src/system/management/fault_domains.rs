@@ -6,9 +6,10 @@ use daos_dsm::{
     fault_domains::FaultDomains,
     rpc::{control::page, vpools::VpoolQuery},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 
-use crate::{refusal::Refusal, system::System};
+use crate::system::System;
 
 impl<E: Env> System<E> {
     /// One page of the fault domains of a pool, and whether there are more.

@@ -1,10 +1,11 @@
 //! The findings of all parts of the services.
 
 use daos_dsm::rpc::notices::Finding;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 
 use super::survey::FindingKind;
-use crate::{refusal::Refusal, system::System};
+use crate::system::System;
 
 impl<E: Env> System<E> {
     /// All that `dmg system check` has to say beyond the states of engines and vpools.

@@ -5,13 +5,11 @@ use daos_dsm::rpc::{
     control::page,
     members::{MemberEntry, MemberState, Members, MembersRequest},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::group::Session;
 use daos_xstream::Env;
 
-use crate::{
-    rdb::group::Session,
-    refusal::Refusal,
-    system::{System, desk::Desk},
-};
+use crate::system::{System, desk::Desk};
 
 /// What there is to count of a system. Only who leads it knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -27,13 +27,11 @@ pub use members::SystemUsage;
 pub use survey::{FindingKind, Survey};
 
 use daos_dsm::{access::Identity, rpc::control::PoolEntry};
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 
 use super::System;
-use crate::{
-    pool_service::{Ask, state::PoolState},
-    refusal::Refusal,
-};
+use crate::pool_service::{Ask, state::PoolState};
 
 impl<E: Env> System<E> {
     pub(super) async fn management(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {

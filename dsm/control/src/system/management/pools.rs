@@ -10,11 +10,11 @@ use daos_dsm::{
         sizes::PoolResize,
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 
 use crate::{
     pool_service::{Ask, answer},
-    refusal::Refusal,
     system::System,
 };
 

@@ -19,6 +19,7 @@ use daos_dsm::{
         vpools::VpoolQuery,
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 use uuid::Uuid;
 
@@ -28,7 +29,6 @@ use crate::{
         Ask, answer,
         state::{ContainerState, PoolState},
     },
-    refusal::Refusal,
     system::System,
 };
 

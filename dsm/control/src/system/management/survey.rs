@@ -16,11 +16,11 @@ use daos_dsm::{
         vpools::{VpoolEntry, VpoolState},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Either, Env, Spawn, race, timeout};
 
 use crate::{
     pool_service::state::PoolState,
-    refusal::Refusal,
     system::{System, desk::Desk},
 };
 

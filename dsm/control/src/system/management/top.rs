@@ -9,9 +9,10 @@ use daos_dsm::{
         top::{Busiest, BusyContainer, Top},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
 
-use crate::{refusal::Refusal, system::System};
+use crate::system::System;
 
 /// Targets that are asked side by side.
 const TARGETS_AT_ONCE: usize = 1024;

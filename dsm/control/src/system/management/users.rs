@@ -7,11 +7,11 @@ use daos_dsm::rpc::{
     quotas::{BudgetSet, QuotaList, QuotaSet},
     users::{UserAdd, UserList, UserRevoke},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 
 use crate::{
     pool_service::{Ask, answer},
-    refusal::Refusal,
     system::System,
 };
 

@@ -8,9 +8,10 @@ use daos_dsm::{
         vpools::{VpoolEntry, VpoolList, VpoolQuery, VpoolState},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::Env;
 
-use crate::{refusal::Refusal, system::System};
+use crate::system::System;
 
 /// Most vpools that are asked for their size for one reply.
 const VPOOLS_AT_ONCE: usize = 64;

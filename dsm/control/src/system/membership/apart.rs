@@ -15,11 +15,11 @@ use std::{
 };
 
 use daos_dsm::rpc::engine::{LEASE_WAITED, Present};
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Address, Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::joining::Membership;
-use crate::refusal::Refusal;
 
 /// For how long an engine has to be there before another one can have to go for it. A complaint about it that is old has ended by then.
 const SETTLED: Duration = Duration::from_secs(5);

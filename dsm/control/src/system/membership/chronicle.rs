@@ -11,9 +11,10 @@ use daos_dsm::rpc::{
     members::{Event, EventKind, Events, EventsRequest},
     notices::Notice,
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env};
 
-use crate::{pool_service::PoolService, refusal::Refusal, system::register::Register};
+use crate::{pool_service::PoolService, system::register::Register};
 
 /// Events that are kept.
 const EVENTS_MAX: usize = 1000;

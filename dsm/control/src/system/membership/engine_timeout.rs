@@ -15,18 +15,18 @@ use daos_dsm::rpc::{
     engine::{LEASE, lease_waited},
     properties::SystemProperties,
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    timeout_canaries::{EARLY_BOUND, STALE_BOUND, UNSETTLING_RISE},
+};
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::{Clock, Env, Time, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
     pool_service::PoolService,
-    rdb::{
-        Batch, Table,
-        records::{decode, encode},
-    },
-    refusal::Refusal,
-    timeout_canaries::{EARLY_BOUND, STALE_BOUND, UNSETTLING_RISE},
+    records::{decode, encode},
 };
 
 const KEY: &[u8] = b"property engine_timeout";

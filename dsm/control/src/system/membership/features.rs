@@ -8,11 +8,11 @@
 use std::rc::Rc;
 
 use daos_dsm::rpc::engine::Join;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
 
 use crate::{
     pool_service::{FIRST_FEATURE_LEVEL, PoolService},
-    refusal::Refusal,
     system::register::Register,
 };
 

@@ -13,6 +13,8 @@ use daos_dsm::rpc::{
     members::EventKind,
     target::Order,
 };
+use daos_dsm_base::{refusal::Refusal, timeout_canaries::UNASKED_CLOCKS};
+use daos_dsm_target::{MARGIN_MS_MAX, time_us};
 use daos_xstream::{Bug, Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
@@ -27,12 +29,9 @@ use crate::{
         opening::{CLOCK_ERROR, shared_bytes},
         state::{Missed, PoolState},
     },
-    refusal::Refusal,
     system::{
         pools::Maps, register::Register, replication::Steering, seats::Seats, space::Offers, time::Jump,
     },
-    target::{MARGIN_MS_MAX, time_us},
-    timeout_canaries::UNASKED_CLOCKS,
 };
 
 /// Leases that are asked for within such a time are given together.

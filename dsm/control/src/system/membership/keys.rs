@@ -20,13 +20,12 @@ use daos_dsm::{
         users::{UserAdd, UserEntry, UserList, UserRevoke, Users},
     },
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::group::Session;
 use daos_xstream::{Clock, Env, rpc::Status};
 
 use super::roster::Roster;
-use crate::{
-    clock_canaries::LOW_REVOCATION, pool_service::PoolService, rdb::group::Session, refusal::Refusal,
-    system::register::Register,
-};
+use crate::{clock_canaries::LOW_REVOCATION, pool_service::PoolService, system::register::Register};
 
 /// Times of day of different engines differ by less. A key may have been given by one that is ahead.
 const CLOCKS_DIFFER_US: u64 = 60_000_000;

@@ -12,15 +12,13 @@ use daos_dsm::{
     pool_map::{StateChange, TargetId, TargetState},
     rpc::{engine::Join, members::EventKind},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::group::{MemberChange, Session};
 use daos_xstream::{Clock, Env};
 use uuid::Uuid;
 
 use super::{joining::Membership, roster::Member};
-use crate::{
-    pool_service::command::Command,
-    rdb::group::{MemberChange, Session},
-    refusal::Refusal,
-};
+use crate::pool_service::command::Command;
 
 /// How often it is looked who is silent.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(250);

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, rc::Rc};
 
 use daos_dsm::rpc::members::{Drain, EventKind, MembersExclude};
+use daos_dsm_base::{refusal::Refusal, replication::table::Row};
 use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 
@@ -12,7 +13,6 @@ use super::{
 };
 use crate::{
     pool_service::{PoolService, command::Command},
-    refusal::Refusal,
     system::{
         pools::Maps,
         register::Register,
@@ -20,7 +20,6 @@ use crate::{
         seats::Seats,
         space::{Accounts, Cells, Dependents},
     },
-    table::Row,
 };
 
 /// Takes engines out of service for administrators: stops, drains, exclusions and replacements.

@@ -9,10 +9,11 @@ use daos_dsm::{
         target::{Answer, Order},
     },
 };
+use daos_dsm_base::{engines::over_network, refusal::Refusal};
 use daos_xstream::{Address, Env, rpc::Status};
 
 use super::roster::Roster;
-use crate::{engines::over_network, pool_service::PoolService, refusal::Refusal};
+use crate::pool_service::PoolService;
 
 /// Asks running engines about their hardware.
 pub struct Nodes<E: Env> {

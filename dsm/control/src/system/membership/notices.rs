@@ -1,17 +1,13 @@
 //! Notices: the events of the chronicle that have a text.
 
 use daos_dsm::rpc::{control::page, notices::Notice};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::{Clock, Env};
 use uuid::Uuid;
 
 use super::chronicle::Chronicle;
-use crate::{
-    rdb::{
-        Batch, Table,
-        records::{decode, encode},
-    },
-    refusal::Refusal,
-};
+use crate::records::{decode, encode};
 
 /// What the keys of notices begin with, among the records of the system. Their numbers follow, highest byte first.
 const NOTICE: &[u8] = b"n ";

@@ -8,16 +8,14 @@
 use std::collections::BTreeSet;
 
 use daos_dsm::rpc::engine::procedure;
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{maintenance::Maintenance, roster::Roster};
 use crate::{
-    rdb::{
-        Batch, Table,
-        records::{decode, encode},
-    },
-    refusal::Refusal,
+    records::{decode, encode},
     system::several::Links,
 };
 

@@ -3,12 +3,12 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::properties::{SystemProperties, SystemProperty};
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 
 use super::roster::Roster;
 use crate::{
     pool_service::PoolService,
-    refusal::Refusal,
     system::register::{self, Register},
 };
 

@@ -13,14 +13,14 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::members::{Drain, MembersExclude, MembersReplace};
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::{Clock, Defect, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{leaving::LOOK_INTERVAL, maintenance::Maintenance, roster::Wish};
 use crate::{
     pool_service::command::Command,
-    rdb::{Batch, Table},
-    refusal::Refusal,
     system::register::{ENGINE, Register},
 };
 

@@ -10,6 +10,10 @@ use daos_dsm::{
     pool_map::{NewTarget, PoolMap, TargetId},
     rpc::engine::Join,
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Replica, Row, State},
+};
 use daos_xstream::{Env, Time, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -17,9 +21,7 @@ use uuid::Uuid;
 use super::{chronicle::Chronicle, engine_timeout::EngineTimeout, features::Features};
 use crate::{
     pool_service::{PoolService, state::PoolState},
-    refusal::Refusal,
     system::register::Register,
-    table::{Replica, Row, State},
 };
 
 /// An engine of the system.

@@ -14,10 +14,12 @@ use daos_dsm::rpc::{
     members::{EventKind, MembersStop, ReplicaState},
     target::Question,
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_target::Host;
 use daos_xstream::{Bug, Clock, Env, Media, race, rpc::Status, sync::Notify, timeout};
 
 use super::maintenance::Maintenance;
-use crate::{refusal::Refusal, system::several::Links, target::Host};
+use crate::system::several::Links;
 
 /// How often the leader looks whether all engines have reported.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);

@@ -9,10 +9,10 @@ use daos_dsm::rpc::{
     members::{Drain, EventKind, Rebuild},
     notices::Finding,
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Defect, Env, rpc::Status};
 
 use super::{maintenance::Maintenance, roster::Wish};
-use crate::refusal::Refusal;
 
 /// A drain overlooks the pools that were being made when it began.
 pub const EARLY_DRAIN: Defect = Defect::Named("early-drain");

@@ -12,14 +12,12 @@ use daos_dsm::{
     pool_map::TargetId,
     rpc::target::{Answer, InventoryOrder, Order},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Class, Clock, Env, Spawn};
 use uuid::Uuid;
 
 use super::provisioner::Provisioner;
-use crate::{
-    pool_service::{Reserved, state::PoolState},
-    refusal::Refusal,
-};
+use crate::pool_service::{Reserved, state::PoolState};
 
 /// From one attempt of a lone engine to the next.
 const PAUSE: Duration = Duration::from_secs(5);

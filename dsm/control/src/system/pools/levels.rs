@@ -10,13 +10,13 @@ use daos_dsm::{
     pool_map::{NewTarget, TargetId},
     rpc::container,
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::show_size;
 use daos_xstream::{Env, rpc::Status};
 
 use super::{making::check_rd_fac, provisioner::Provisioner, shares::further_share};
 use crate::{
     pool_service::{Ask, answer, state::PoolState},
-    refusal::Refusal,
     system::replication::keeps_reserve,
 };
 

@@ -22,6 +22,11 @@ use daos_dsm::{
         target::{Answer, Order},
     },
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Replica, Row, State, View},
+};
+use daos_dsm_target::time_us;
 use daos_types::show_size;
 use daos_xstream::{Clock, Env, join_all, rpc::Status};
 use uuid::Uuid;
@@ -29,15 +34,12 @@ use uuid::Uuid;
 use super::{provisioner::Provisioner, shares::share_order};
 use crate::{
     pool_service::{Reserved, Route, command::Command, state::PoolState},
-    rdb::records::TableRecord,
-    refusal::Refusal,
+    records::TableRecord,
     system::{
         ENGINES_AT_ONCE,
         management::entry,
         replication::{largest_vpool, replica_counts},
     },
-    table::{Replica, Row, State, View},
-    target::time_us,
 };
 
 /// A pool gets fewer of them rather than smaller ones.

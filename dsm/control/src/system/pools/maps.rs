@@ -3,12 +3,12 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::target::Order;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Class, Clock, Env, Spawn, join_all, race, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
     pool_service::{PoolService, Reach, state::PoolState},
-    refusal::Refusal,
     system::{ENGINES_AT_ONCE, membership::Roster},
 };
 

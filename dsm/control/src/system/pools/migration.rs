@@ -7,17 +7,17 @@
 use std::collections::BTreeMap;
 
 use daos_dsm::pool_map::TargetId;
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Row, State},
+};
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::Env;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{provisioner::Provisioner, upgrade::replica_on};
-use crate::{
-    rdb::{Batch, Table},
-    refusal::Refusal,
-    system::register::{Register, STORAGES},
-    table::{Row, State},
-};
+use crate::system::register::{Register, STORAGES};
 
 /// The record that release 0.1.0 keeps of the storage of an engine and its copies.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -116,7 +116,7 @@ impl<E: Env> Provisioner<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rdb::records::decode;
+    use crate::records::decode;
 
     /// Engine 4 stands in for engine 2, whose own storage is being resynced. Engine 5 has a whole copy.
     #[test]

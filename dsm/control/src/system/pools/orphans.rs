@@ -19,12 +19,12 @@ use daos_dsm::{
         target::{Answer, InventoryOrder},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
 use uuid::Uuid;
 
 use crate::{
     pool_service::PoolService,
-    refusal::Refusal,
     system::{ENGINES_AT_ONCE, membership::Roster, register::Register},
 };
 

@@ -4,13 +4,13 @@ use daos_dsm::{
     pool_map::TargetId,
     rpc::redundancy::{PoolProperties, PoolPropertiesRequest, PoolProperty},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 
 use super::{making::check_rd_fac, provisioner::Provisioner};
 use crate::{
     pool_service::{command::Command, state::PoolState},
-    rdb::records::TableRecord,
-    refusal::Refusal,
+    records::TableRecord,
 };
 
 impl<E: Env> Provisioner<E> {

@@ -12,17 +12,15 @@ use daos_dsm::{
         target::Order,
     },
 };
+use daos_dsm_base::{refusal::Refusal, replication::table::Row};
+use daos_dsm_rdb::{Batch, Room, Table};
 use daos_xstream::{Bug, Clock, Env, Media, Time, join_all, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{maps::Maps, orphans::Orphans, shares::bytes_by_engine, tombstones};
 use crate::{
     pool_service::{PoolService, Reserved, Targets, map_records, state::PoolState},
-    rdb::{
-        Batch, Room, Table,
-        records::{self, PoolRecord},
-    },
-    refusal::Refusal,
+    records::{self, PoolRecord},
     system::{
         management::entry,
         membership::Roster,
@@ -32,7 +30,6 @@ use crate::{
         several::RETRY_INTERVAL,
         space::Accounts,
     },
-    table::Row,
 };
 
 /// Makes, grows and destroys pools.

@@ -8,10 +8,11 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::{control::Name, notices::Finding, target::Order};
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Class, Clock, Env, Media, Spawn, Time, rpc::Status};
 use uuid::Uuid;
 
-use crate::{pool_service::Reserved, refusal::Refusal, system::System};
+use crate::{pool_service::Reserved, system::System};
 
 /// From one attempt to the next; and the same for damage or a missing drive, which seldom go away.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));

@@ -14,13 +14,13 @@ use daos_dsm::rpc::{
     sizes::{PoolResize, PoolSize},
     target::Order,
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::show_size;
 use daos_xstream::{Env, rpc::Status};
 
 use super::{provisioner::Provisioner, shares::check_share};
 use crate::{
     pool_service::{command::Command, state::PoolState},
-    refusal::Refusal,
     system::management::entry,
 };
 

@@ -15,6 +15,7 @@ use daos_dsm::{
         target::{Order, Share},
     },
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::show_size;
 use daos_vos::POOL_BYTES_MAX;
 use daos_xstream::{Env, rpc::Status};
@@ -23,7 +24,6 @@ use uuid::Uuid;
 use super::provisioner::Provisioner;
 use crate::{
     pool_service::{command::Command, opening::shared_bytes, state::PoolState},
-    refusal::Refusal,
     system::management::entry,
 };
 

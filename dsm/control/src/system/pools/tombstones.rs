@@ -3,10 +3,11 @@
 //! Each is a file without data, named by a serial number and the UUID. Errors are only logged: a pool must be destroyable on a full disk.
 
 use daos_dsm::rpc::control::PoolCreate;
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{BLOCK_BYTES, Env, Media, MediaError, OpenOptions};
 use uuid::Uuid;
 
-use crate::{pool_service::PoolService, refusal::Refusal};
+use crate::pool_service::PoolService;
 
 const FOLDER: &str = "system/destroyed";
 const KEPT_MAX: usize = 256;

@@ -10,16 +10,15 @@ use daos_dsm::{
     pool_map::TargetId,
     rpc::{hosting::VpoolName, target::Order},
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Replica, Row, State},
+};
 use daos_xstream::{Clock, Env, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::provisioner::Provisioner;
-use crate::{
-    pool_service::state::PoolState,
-    rdb::records::TableRecord,
-    refusal::Refusal,
-    table::{Replica, Row, State},
-};
+use crate::{pool_service::state::PoolState, records::TableRecord};
 
 /// The pause after an upgrade that nobody has asked for, and that has failed. Each attempt interrupts its pool.
 const UPGRADE_PAUSE: Duration = Duration::from_secs(60);

@@ -1,9 +1,10 @@
 //! Whether the pools can do without the engines that an administrator wants to drain.
 
+use daos_dsm_base::{refusal::Refusal, replication::table::Engine};
 use daos_xstream::{Env, rpc::Status};
 
 use super::views::Views;
-use crate::{pool_service::state::PoolState, refusal::Refusal, table::Engine};
+use crate::pool_service::state::PoolState;
 
 impl<E: Env> Views<E> {
     /// Refuses to drain engines without which a pool would have too few.

@@ -1,4 +1,4 @@
-//! Keeps the [floors](crate::floor) of all vpools up to date, also in pools without a table. No write waits for that.
+//! Keeps the [floors](daos_dsm_base::replication::floor) of all vpools up to date, also in pools without a table. No write waits for that.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,14 +15,13 @@ use daos_dsm::{
         target::{Answer, Order},
     },
 };
+use daos_dsm_base::{refusal::Refusal, replication::floor::Floor};
 use daos_xstream::{Class, Clock, Env, Spawn, join_all, race, rpc::Status, timeout};
 use uuid::Uuid;
 
 use super::inspection::BELIEVED_ROW;
 use crate::{
-    floor::Floor,
     pool_service::{Host, PoolService, Route, Targets, command::Command, state::PoolState},
-    refusal::Refusal,
     system::{ENGINES_AT_ONCE, membership::Roster},
 };
 

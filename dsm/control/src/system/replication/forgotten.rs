@@ -10,6 +10,10 @@ use daos_dsm::{
         target::{Answer, InventoryOrder},
     },
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Replica, Row, State},
+};
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
@@ -18,11 +22,7 @@ use super::{
     losses::fork_text,
     sets::row_of,
 };
-use crate::{
-    pool_service::{Reach, command::Command, state::PoolState},
-    refusal::Refusal,
-    table::{Replica, Row, State},
-};
+use crate::pool_service::{Reach, command::Command, state::PoolState};
 
 impl<E: Env> Inspector<E> {
     /// Compares the replicas of an engine with the tables. A new leader does not ask an incarnation that the tables know.

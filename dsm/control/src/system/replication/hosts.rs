@@ -9,15 +9,17 @@ use daos_dsm::{
         target::Order,
     },
 };
+use daos_dsm_base::{
+    engines::over_network,
+    refusal::Refusal,
+    replication::table::{Presence, Replica, Row, State},
+};
 use daos_xstream::{Address, Bug, Clock, Env, Time};
 use uuid::Uuid;
 
 use crate::{
-    engines::over_network,
     pool_service::{Host, PoolService, Reach, state::PoolState},
-    refusal::Refusal,
     system::{membership::Roster, register::Register},
-    table::{Presence, Replica, Row, State},
 };
 
 /// One that is still there after this time is taken to stay.

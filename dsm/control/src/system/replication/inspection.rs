@@ -9,6 +9,13 @@ use daos_dsm::rpc::{
     marks::Mark,
     target::Answer,
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{
+        floor::{Floor, Heard, PATIENCE},
+        table::{Event, Presence, Replica, Row, State},
+    },
+};
 use daos_xstream::{Clock, Defect, Env, Time, rpc::Status};
 use uuid::Uuid;
 
@@ -19,11 +26,8 @@ use super::{
     tracker::{Progress, Tracker},
 };
 use crate::{
-    floor::{Floor, Heard, PATIENCE},
     pool_service::{Host, PoolService, command::Command, state::PoolState},
-    refusal::Refusal,
     system::membership::{Properties, Roster},
-    table::{Event, Presence, Replica, Row, State},
 };
 
 /// The table is believed also of a replica whose engine has restarted.

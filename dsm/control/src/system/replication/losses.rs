@@ -3,6 +3,13 @@
 use std::{collections::BTreeSet, rc::Rc};
 
 use daos_dsm::rpc::{hosting::VpoolName, marks::AcceptLoss, notices::Finding};
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{
+        floor::Heard,
+        table::{Event, Replica, State},
+    },
+};
 use daos_xstream::{Env, rpc::Status, sync::Semaphore};
 
 use super::{
@@ -14,11 +21,8 @@ use super::{
     tracker::Tracker,
 };
 use crate::{
-    floor::Heard,
     pool_service::{PoolService, state::PoolState},
-    refusal::Refusal,
     system::membership::Roster,
-    table::{Event, Replica, State},
 };
 
 fn list(ranks: &BTreeSet<u32>) -> String {

@@ -1,4 +1,4 @@
-//! The leader's side of pools that have their own redundancy: it keeps their [tables](crate::table), and has engines do what these say.
+//! The leader's side of pools that have their own redundancy: it keeps their [tables](daos_dsm_base::replication::table), and has engines do what these say.
 //!
 //! ```text
 //! engines come and go ──► planner ── events ──► rows ── terms ──► orders to hosts

@@ -2,6 +2,10 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Event, Row, Step},
+};
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race};
 
 use super::{
@@ -15,9 +19,7 @@ use super::{
 };
 use crate::{
     pool_service::{PoolService, state::PoolState},
-    refusal::Refusal,
     system::membership::Roster,
-    table::{Event, Row, Step},
 };
 
 /// How often the planner looks by itself.

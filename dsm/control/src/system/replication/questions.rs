@@ -6,14 +6,14 @@ use daos_dsm::rpc::{
     engine::CopyState,
     hosting::{PrimaryReport, VpoolName},
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Event, Replica, Row},
+};
 use daos_xstream::{Env, rpc::Status};
 
 use super::terms::{Terms, map_order};
-use crate::{
-    pool_service::state::PoolState,
-    refusal::Refusal,
-    table::{Event, Replica, Row},
-};
+use crate::pool_service::state::PoolState;
 
 impl<E: Env> Terms<E> {
     fn row_named(&self, vpool: VpoolName) -> Option<(Rc<PoolState<E>>, Row)> {

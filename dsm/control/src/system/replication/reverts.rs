@@ -11,18 +11,20 @@ use daos_dsm::rpc::{
     marks::AcceptLoss,
     target::Answer,
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{
+        floor::Heard,
+        table::{Event, Replica, Row, State},
+    },
+};
 use daos_xstream::{Clock, Env, rpc::Status};
 
 use super::{
     losses::{Recovery, vpools_text},
     sets::row_of,
 };
-use crate::{
-    floor::Heard,
-    pool_service::{Host, state::PoolState},
-    refusal::Refusal,
-    table::{Event, Replica, Row, State},
-};
+use crate::pool_service::{Host, state::PoolState};
 
 /// How long the answer waits for the vpools to serve, and how often it looks.
 const OPENING: (Duration, Duration) = (Duration::from_secs(5), Duration::from_millis(20));

@@ -1,4 +1,4 @@
-//! Changes the replica sets of vpools: the rows of a [table](crate::table), with the floors, routes and map that follow from them.
+//! Changes the replica sets of vpools: the rows of a [table](daos_dsm_base::replication::table), with the floors, routes and map that follow from them.
 //!
 //! # Invariants
 //!
@@ -12,16 +12,20 @@ use daos_dsm::{
     pool_map::{PoolMap, StateChange, TargetState},
     rpc::hosting::VpoolName,
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{
+        mirroring::Replication,
+        table::{Event, Policy, Replica, Row, State},
+    },
+};
 use daos_xstream::{Bug, Env, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use super::{hosts::Hosts, inspection::Inspector, tracker::Tracker};
 use crate::{
-    mirroring::Replication,
     pool_service::{PoolService, Route, command::Command, state::PoolState},
-    refusal::Refusal,
     system::membership::Roster,
-    table::{Event, Policy, Replica, Row, State},
 };
 
 /// Their rows and floors fit into one change of the metadata.

@@ -6,14 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Row, View},
+};
 use daos_xstream::Env;
 
 use super::views::Views;
 use crate::{
     pool_service::state::{PoolState, Tables},
-    refusal::Refusal,
     system::pools::bytes_by_engine,
-    table::{Row, View},
 };
 
 /// How many replicas each engine has, by rank.

@@ -8,13 +8,13 @@ use daos_dsm::rpc::{
     members::{CopyEntry, Drain},
     vpools::{VpoolEntry, VpoolState},
 };
+use daos_dsm_base::replication::table::{Replica, State};
 use daos_xstream::Env;
 
 use super::tracker::Tracker;
 use crate::{
     pool_service::{PoolService, state::PoolState},
     system::membership::{Roster, ranks},
-    table::{Replica, State},
 };
 
 /// Describes vpools to administrators.
@@ -83,7 +83,7 @@ impl<E: Env> VpoolStatus<E> {
             let tables = pool.tables.borrow();
             let is_left =
                 |replica: &Replica| replica.state != State::Leaving || self.roster.life_of(rank).is_some();
-            let waits = |(ordinal, row): (u32, &crate::table::Row)| {
+            let waits = |(ordinal, row): (u32, &daos_dsm_base::replication::table::Row)| {
                 let progress = self.tracker.progress(VpoolName { pool: pool.uuid, ordinal });
                 !row.is_lost()
                     && row.on(rank).is_some_and(|replica| {

@@ -3,11 +3,11 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::hosting::VpoolName;
+use daos_dsm_base::{refusal::Refusal, replication::table::Replica};
 use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::planner::Planner;
-use crate::{refusal::Refusal, table::Replica};
 
 /// Engines that ask to stop within this time do not hand vpools to each other.
 pub(super) const STOP_TOGETHER: Duration = Duration::from_millis(300);

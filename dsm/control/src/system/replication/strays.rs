@@ -9,14 +9,16 @@
 use std::rc::Rc;
 
 use daos_dsm::rpc::hosting::{HostOrder, VpoolName};
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Replica, Row, State},
+};
 use daos_xstream::{Class, Env, Spawn, join_all, race, rpc::Status};
 
 use super::hosts::Hosts;
 use crate::{
     pool_service::{PoolService, command::Command, state::PoolState},
-    refusal::Refusal,
     system::{membership::Roster, space::Accounts},
-    table::{Replica, Row, State},
 };
 
 /// Records and removes replicas that have no row.

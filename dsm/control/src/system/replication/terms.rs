@@ -8,6 +8,13 @@ use daos_dsm::rpc::{
     hosting::{ENDED, HostOrder, Mirroring, SessionTo, VpoolName},
     target::{Answer, Order},
 };
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::{
+        floor::Floor,
+        table::{Event, Replica, Row, State},
+    },
+};
 use daos_xstream::{Bug, Class, Clock, Env, Spawn, race, rpc::Status};
 
 use super::{
@@ -18,11 +25,8 @@ use super::{
     tracker::Tracker,
 };
 use crate::{
-    floor::Floor,
     pool_service::{Host, PoolService, Targets, state::PoolState},
-    refusal::Refusal,
     system::membership::{Properties, Roster},
-    table::{Event, Replica, Row, State},
 };
 
 /// How soon a task is tried again; and the same after an error that is not of the moment.

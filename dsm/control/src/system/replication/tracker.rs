@@ -12,6 +12,7 @@ use daos_dsm::rpc::{
     hosting::{SessionReport, VpoolName},
     marks::Mark,
 };
+use daos_dsm_base::replication::table::{Replica, State};
 use daos_xstream::{Clock, Env, Time};
 use uuid::Uuid;
 
@@ -25,7 +26,6 @@ use crate::{
         membership::{Nodes, Roster},
         space::Cells,
     },
-    table::{Replica, State},
 };
 
 /// How long the failures of a replica count.

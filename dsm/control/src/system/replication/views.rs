@@ -8,6 +8,10 @@ use std::{
 };
 
 use daos_dsm::{pool_map::PoolMap, rpc::hosting::VpoolName};
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Engine, Hints, Presence, Row, View},
+};
 use daos_xstream::{Bug, Clock, Env};
 
 use super::{
@@ -18,15 +22,13 @@ use super::{
 };
 use crate::{
     pool_service::{PoolService, state::PoolState},
-    rdb::records::TableRecord,
-    refusal::Refusal,
+    records::TableRecord,
     system::{
         membership::{Properties, Roster},
         pools::{FIRST_TABLE, alone},
         register::Register,
         space::Accounts,
     },
-    table::{Engine, Hints, Presence, Row, View},
 };
 
 /// An engine that runs is heard within this time.

@@ -3,18 +3,15 @@
 use std::rc::Rc;
 
 use daos_dsm::rpc::{contacts::Contacts, engine::procedure};
+use daos_dsm_base::{engines::Engines, refusal::Refusal};
+use daos_dsm_rdb::group::{self, Carrier};
 use daos_xstream::{
     Env, Fabric,
     rpc::{Endpoint, RANK_ANY, Status},
 };
 use uuid::Uuid;
 
-use crate::{
-    engines::Engines,
-    pool_service::SystemConfig,
-    rdb::group::{self, Carrier},
-    refusal::Refusal,
-};
+use crate::pool_service::SystemConfig;
 
 /// Asks the listed engines once where the metadata is. The contacts stay empty if the list is right, or nobody answers.
 pub async fn find_system<E: Env>(endpoint: &Endpoint<E>, system: &SystemConfig) {

@@ -11,20 +11,21 @@ use daos_dsm::rpc::{
     contacts::{Contact, SeatAnswer, SeatRequest},
     engine::{Join, Successor, procedure},
 };
+use daos_dsm_base::{engines::over_network, refusal::Refusal};
+use daos_dsm_rdb::group::{
+    self, Carrier, Founding, Group, News, canaries::EARLY_RETIREMENT, numbers, seated,
+};
+use daos_dsm_target::Host;
 use daos_vos::MediaKind;
 use daos_xstream::{Class, Clock, Either, Env, Fabric, Spawn, race, rpc::Endpoint, sync::Notify};
 
 use super::{SEATED, entering::carrier, metadata};
 use crate::{
-    engines::over_network,
     pool_service::{ServiceConfig, SystemConfig},
-    rdb::group::{self, Carrier, Founding, Group, News, canaries::EARLY_RETIREMENT, numbers, seated},
-    refusal::Refusal,
     system::{
         desk::Desk,
         several::{Links, RETRY_INTERVAL},
     },
-    target::Host,
 };
 
 /// How often the replica is compared with the contacts.

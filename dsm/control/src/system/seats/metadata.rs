@@ -1,13 +1,11 @@
 //! What administrators hear of metadata replicas that have gone back or forked.
 
 use daos_dsm::rpc::notices::Finding;
+use daos_dsm_rdb::group::{Group, News};
+use daos_dsm_target::Host;
 use daos_xstream::Env;
 
-use crate::{
-    rdb::group::{Group, News},
-    system::{System, several::Links},
-    target::Host,
-};
+use crate::system::{System, several::Links};
 
 /// Turns the news of this engine's replica into events. Returns when the replica needs a new number.
 pub async fn report<E: Env>(env: &E, group: &Group<E>, rank: u32) {

@@ -33,20 +33,19 @@ use daos_dsm::rpc::{
     contacts::{Contact, Contacts},
     members::ReplicaState,
 };
+use daos_dsm_base::{engines::over_network, refusal::Refusal};
+use daos_dsm_rdb::{
+    Batch, Table,
+    group::{Session, canaries::OLD_SEATS, numbers},
+};
 use daos_xstream::{Clock, Env, Fabric, Time, rpc::Status};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{membership::Roster, register::Register};
 use crate::{
-    engines::over_network,
     pool_service::{PoolService, SystemConfig},
-    rdb::{
-        Batch, Table,
-        group::{Session, canaries::OLD_SEATS, numbers},
-        records::{decode, encode},
-    },
-    refusal::Refusal,
+    records::{decode, encode},
 };
 
 const KEY: &[u8] = b"seats";

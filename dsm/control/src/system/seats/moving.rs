@@ -3,18 +3,15 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::{contacts::Contact, notices::Finding};
+use daos_dsm_base::{engines::over_network, refusal::Refusal};
+use daos_dsm_rdb::group::{MemberChange, Session, canaries::EARLY_RETIREMENT};
 use daos_xstream::{Class, Clock, Env, Spawn, race};
 
 use super::{
     Record, Seats,
     plan::{self, Role, Step, View},
 };
-use crate::{
-    engines::over_network,
-    rdb::group::{MemberChange, Session, canaries::EARLY_RETIREMENT},
-    refusal::Refusal,
-    system::membership::{Member, listed},
-};
+use crate::system::membership::{Member, listed};
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a hand-over that has failed, or an error. No change is committed during a hand-over.

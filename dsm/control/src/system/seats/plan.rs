@@ -2,7 +2,7 @@
 //!
 //! A seat is *vacant*, then has a replica that is *outside* the group, *learns* and *votes*. An unwanted one goes outside again, and is deleted.
 
-use crate::rdb::group::MemberChange;
+use daos_dsm_rdb::group::MemberChange;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {

@@ -6,18 +6,16 @@ use daos_dsm::rpc::{
     contacts::{Contact, SeatAnswer, SeatProgress, SeatRequest},
     engine::Successor,
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::group::{
+    canaries::REUSED_NUMBER,
+    numbers::{self, PLACES},
+};
 use daos_xstream::{Address, Clock, Env, rpc::Status};
 use uuid::Uuid;
 
 use super::{SEATED, Seats, plan::Step};
-use crate::{
-    rdb::group::{
-        canaries::REUSED_NUMBER,
-        numbers::{self, PLACES},
-    },
-    refusal::Refusal,
-    system::membership::listed,
-};
+use crate::system::membership::listed;
 
 /// In this time every running engine renews its lease, and stores the contacts of which it hears then.
 const SPREADING: Duration = Duration::from_millis(750);

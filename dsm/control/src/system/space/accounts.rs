@@ -7,12 +7,12 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use daos_dsm::{pool_map::NewTarget, rpc::members::Room};
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
     pool_service::PoolService,
-    refusal::Refusal,
     system::{membership::Roster, register::Register, replication::reserved_by},
 };
 

@@ -26,19 +26,21 @@ use daos_dsm::{
         hosting::VpoolName,
     },
 };
+use daos_dsm_base::{
+    engines::over_network,
+    refusal::Refusal,
+    replication::table::{Row, State},
+};
 use daos_xstream::{Bug, Clock, Defect, Env, Time, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
-    engines::over_network,
     pool_service::{PoolService, Route},
-    refusal::Refusal,
     system::{
         membership::{Properties, Roster, ranks},
         register::Register,
         several::Links,
     },
-    table::{Row, State},
 };
 
 /// Bytes of holders in one answer.

@@ -11,6 +11,7 @@ use daos_dsm::rpc::{
     engine::Join,
     node::{NodeReply, NodeRequest, Reshape},
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_types::show_size;
 use daos_xstream::{Class, Defect, Env, Spawn, race, rpc::Status};
 use uuid::Uuid;
@@ -18,7 +19,6 @@ use uuid::Uuid;
 use super::accounts::Accounts;
 use crate::{
     pool_service::PoolService,
-    refusal::Refusal,
     system::{
         membership::{Nodes, Roster},
         register::Register,

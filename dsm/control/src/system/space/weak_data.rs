@@ -11,11 +11,11 @@ use daos_dsm::rpc::{
     engine::procedure,
     notices::Finding,
 };
+use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Env, rpc::Status};
 
 use crate::{
     pool_service::PoolService,
-    refusal::Refusal,
     system::{membership::Roster, several::Links},
 };
 

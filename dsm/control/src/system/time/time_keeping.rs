@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use daos_dsm::rpc::{engine::LEASE, target::Margin};
+use daos_dsm_target::MARGIN_MS_MAX;
 use daos_xstream::Time;
 
-use crate::{pool_service::opening::CLOCK_ERROR, target::MARGIN_MS_MAX};
+use crate::pool_service::opening::CLOCK_ERROR;
 
 /// The longest round trip by which an engine begins to serve.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(MARGIN_MS_MAX);

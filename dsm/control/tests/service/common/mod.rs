@@ -13,7 +13,7 @@ use daos_dsm::{
         object::{Outcome, ReadRecord, UpdateRecord},
     },
 };
-use daos_dsm_service::ServiceConfig;
+use daos_dsm_control::ServiceConfig;
 use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType};
 use daos_xstream::{
     Address,

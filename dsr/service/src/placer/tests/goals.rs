@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use daos_dsm::pool_map::TargetId;
-use daos_dsm_service::table::{Event, Presence, Replica, Row, State};
+use daos_dsm_base::replication::table::{Event, Presence, Replica, Row, State};
 use uuid::Uuid;
 
 use super::{

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use daos_dsm::pool_map::TargetId;
-use daos_dsm_service::table::{Engine, Event, Hints, Policy, Presence, Replica, Row, State, Step, View};
+use daos_dsm_base::replication::table::{
+    Engine, Event, Hints, Policy, Presence, Replica, Row, State, Step, View,
+};
 use daos_xstream::SplitMix64;
 use uuid::Uuid;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use daos_dsm_service::table::{Event, Presence, Replica, State};
+use daos_dsm_base::replication::table::{Event, Presence, Replica, State};
 use daos_xstream::SplitMix64;
 
 use super::leader::{Leader, Machine};

@@ -5,7 +5,7 @@ use std::{
     fmt::Write,
 };
 
-use daos_dsm_service::table::{Event, Replica, Row, State};
+use daos_dsm_base::replication::table::{Event, Replica, Row, State};
 use uuid::Uuid;
 
 use crate::placer::states::apply;

@@ -14,6 +14,9 @@ use daos_dsm::{
     rpc::notices::Finding,
     timeline::{Break, JUMP_MS, difference},
 };
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::Batch;
+use daos_dsm_target::{TICK_MS, ahead_for};
 use daos_types::Epoch;
 use daos_xstream::{Clock, Env, rpc::Status, sync::Notify};
 
@@ -24,14 +27,11 @@ use self::{
 use crate::{
     clock_canaries::{LEADERS_CLOCK, NO_CEILING},
     pool_service::PoolService,
-    rdb::Batch,
-    refusal::Refusal,
     system::{
         membership::{Roster, SECONDS_MAX},
         seats::Seats,
         several::Links,
     },
-    target::{TICK_MS, ahead_for},
 };
 
 pub use self::record::FILE as CLOCK_FILE;

@@ -1,17 +1,15 @@
 //! What a system stores about its clocks: a record of the metadata, or a file of a lone engine.
 
 use daos_dsm::timeline::ClockLog;
+use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::{Batch, Table};
 use daos_xstream::{BLOCK_BYTES, Durability, Env, IoBuffer, Media, MediaError, MediaFile, OpenOptions};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
     pool_service::PoolService,
-    rdb::{
-        Batch, Table,
-        records::{decode, encode},
-    },
-    refusal::Refusal,
+    records::{decode, encode},
 };
 
 const KEY: &[u8] = b"clock";

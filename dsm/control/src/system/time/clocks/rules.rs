@@ -1,8 +1,7 @@
 //! Which clock counts, and at which epoch a system starts. Nothing here reads a clock.
 
 use daos_dsm::timeline::{Break, JUMP_MS, difference};
-
-use crate::target::TICK_MS;
+use daos_dsm_target::TICK_MS;
 
 /// The system's time of day follows the clocks when they are this far from it.
 pub const SKEW_MS: u64 = 2000;
