@@ -2,6 +2,8 @@
 //!
 //! `tracing` takes an unknown word for a module's name, and then logs nothing. So every word is checked here.
 
+mod former;
+
 /// The names of each level of `tracing`. DAOS has more levels: each maps to the level that hides none of its messages.
 const LEVELS: [(&str, &[&str]); 6] = [
     ("trace", &["TRACE"]),
@@ -12,21 +14,21 @@ const LEVELS: [(&str, &[&str]); 6] = [
     ("off", &["OFF", "DISABLED"]),
 ];
 
-const COORDINATOR: &str = "daos_dsm_service::target::transaction::coordinator";
-const DECISIONS: &str = "daos_dsm_service::target::transaction::decisions";
+const COORDINATOR: &str = "daos_dsm_target::transaction::coordinator";
+const DECISIONS: &str = "daos_dsm_target::transaction::decisions";
 const NETWORK: &[&str] = &["daos_xstream::rpc", "daos_xstream_local", "daos_xstream_ofi"];
 
 /// DAOS's facilities, and the modules that do their work here.
 const FACILITIES: [(&[&str], &[&str]); 16] = [
     (&["server"], &["daos_engine"]),
-    (&["mgmt"], &["daos_dsm_service::system"]),
-    (&["swim"], &["daos_dsm_service::system::members"]),
-    (&["rdb", "rsvc"], &["daos_dsm_service::rdb"]),
-    (&["pool", "container"], &["daos_dsm_service::pool_service"]),
-    (&["object"], &["daos_dsm_service::target::object", COORDINATOR, DECISIONS]),
+    (&["mgmt"], &["daos_dsm_control::system"]),
+    (&["swim"], &["daos_dsm_control::system::membership"]),
+    (&["rdb", "rsvc"], &["daos_dsm_rdb"]),
+    (&["pool", "container"], &["daos_dsm_control::pool_service"]),
+    (&["object"], &["daos_dsm_target::object", COORDINATOR, DECISIONS]),
     (&["dtx"], &[DECISIONS]),
-    (&["vos"], &["daos_vos", "daos_umem", "daos_dsm_service::target", "daos_dsp_service::open_files"]),
-    (&["csum"], &["daos_dsm_service::target::scrub"]),
+    (&["vos"], &["daos_vos", "daos_umem", "daos_dsm_target", "daos_dsp_service::open_files"]),
+    (&["csum"], &["daos_dsm_target::health::scrub"]),
     (&["bio"], &["daos_xstream::media", "daos_xstream_uring::media"]),
     (&["rebuild"], &["daos_dsr_service", "daos_parity"]),
     (&["security"], &["daos_xstream_secure"]),
@@ -64,10 +66,12 @@ const FACILITIES: [(&[&str], &[&str]); 16] = [
 ];
 
 /// The crates of an engine that a mask can name.
-const CRATES: [&str; 18] = [
+const CRATES: [&str; 20] = [
     "daos",
     "daos_dsm",
-    "daos_dsm_service",
+    "daos_dsm_control",
+    "daos_dsm_rdb",
+    "daos_dsm_target",
     "daos_dsp",
     "daos_dsp_service",
     "daos_dsr",
@@ -85,21 +89,20 @@ const CRATES: [&str; 18] = [
     "glommio",
 ];
 
-/// Modules that log, as masks for releases up to 0.2.0 name them, and their names now. The first match counts.
-const MOVED: [(&str, &str); 12] = [
-    ("daos_dsm::pool_service", "daos_dsm_service::pool_service"),
-    ("daos_dsm::rdb", "daos_dsm_service::rdb"),
-    ("daos_dsm::system::table::upgrade", "daos_dsm_service::system::table::migration"),
-    ("daos_dsm::system", "daos_dsm_service::system"),
-    ("daos_dsm::target::far", "daos_dsm_service::target::transaction::participant"),
-    ("daos_dsm::target::object::coordinator", COORDINATOR),
-    ("daos_dsm::target::object::decisions", DECISIONS),
-    ("daos_dsm::target::object", "daos_dsm_service::target::transaction"),
-    ("daos_dsm::target::users", "daos_dsp_service::open_files::users"),
-    ("daos_dsm::target", "daos_dsm_service::target"),
-    ("daos_dsp::service", "daos_dsp_service::leases"),
-    ("daos_dsr::copies", "daos_dsr_service::copies"),
-];
+/// One part of a filter of `tracing`.
+struct Directive {
+    /// A prefix of the names of modules.
+    module: String,
+    /// Empty, or a span in brackets.
+    span: String,
+    level: &'static str,
+}
+
+impl Directive {
+    fn selects(&self, module: &str) -> bool {
+        module.starts_with(&self.module)
+    }
+}
 
 /// Why a mask is refused.
 #[derive(Debug)]
@@ -126,7 +129,7 @@ pub fn to_filter(mask: &str) -> Result<String, BadMask> {
             None => (part, "trace"),
         };
         let (name, span) = selector.split_at(selector.find('[').unwrap_or(selector.len()));
-        let lowercase = current_name(name.trim().to_ascii_lowercase());
+        let lowercase = former::name_in_0_3_0(name.trim().to_ascii_lowercase());
         let is_alone = selector == part;
         let facility = FACILITIES.iter().find(|(names, _)| names.contains(&&*lowercase));
         let modules = match facility {
@@ -135,10 +138,16 @@ pub fn to_filter(mask: &str) -> Result<String, BadMask> {
             _ if is_alone => return Err(no_level(name)),
             _ => return Err(no_facility(name)),
         };
-        directives.extend(modules.iter().map(|module| format!("{module}{span}={level}")));
+        directives.extend(modules.iter().map(|module| Directive {
+            module: (*module).to_owned(),
+            span: span.to_owned(),
+            level,
+        }));
     }
-    directives.insert(0, base.to_owned());
-    let filter = directives.join(",");
+    directives.extend(former::for_moved_modules(&directives, base));
+    let add =
+        |filter, Directive { module, span, level }: &Directive| format!("{filter},{module}{span}={level}");
+    let filter = directives.iter().fold(base.to_owned(), add);
     match tracing_subscriber::EnvFilter::try_new(&filter) {
         Ok(_) => Ok(filter),
         Err(error) => {
@@ -149,10 +158,6 @@ pub fn to_filter(mask: &str) -> Result<String, BadMask> {
 
 const EXAMPLES: &str = "a mask such as INFO or ERR,rdb=DEBUG";
 
-fn current_name(module: String) -> String {
-    MOVED.iter().find_map(|(old, new)| Some(format!("{new}{}", module.strip_prefix(old)?))).unwrap_or(module)
-}
-
 fn level_of(word: &str) -> Option<&'static str> {
     match word.parse::<usize>() {
         // `tracing` counts from 0 for off to 5 for trace.
@@ -162,11 +167,12 @@ fn level_of(word: &str) -> Option<&'static str> {
     .map(|(level, _)| *level)
 }
 
-/// Whether the name selects anything. `tracing` compares prefixes, so `daos_ds` selects six crates.
+/// Whether the name selects anything. `tracing` compares prefixes, so `daos_ds` selects all crates of DSM, DSR and DSP.
 fn is_module(name: &str) -> bool {
+    let mut crates = CRATES.iter().chain(&former::CRATES);
     match name.split_once("::") {
-        Some((first, _)) => CRATES.contains(&first),
-        None => name.len() >= "daos".len() && CRATES.iter().any(|known| known.starts_with(name)),
+        Some((first, _)) => crates.any(|known| *known == first),
+        None => name.len() >= "daos".len() && crates.any(|known| known.starts_with(name)),
     }
 }
 
@@ -197,14 +203,9 @@ mod tests {
             (&["NOTE", "notice", "WARN"], "warn"),
             (&["DBUG", "debug", "4", "DEBUG,MEM=ERR"], "debug"),
             (&["DISABLED", "off", "0"], "off"),
-            (&["ERR,RDB=DEBUG", " err , rdb = dbug ,", "rdb=debug"], "error,daos_dsm_service::rdb=debug"),
+            (&["ERR,RDB=DEBUG", " err , rdb = dbug ,", "rdb=debug"], "error,daos_dsm_rdb=debug"),
             (&["daos_vos=debug,warn", "WARN,DAOS_VOS=DEBUG"], "warn,daos_vos=debug"),
-            (&["daos_dsr::copies::sender=info"], "error,daos_dsr_service::copies::sender=info"),
             (&["daos_dsm::client=info"], "error,daos_dsm::client=info"),
-            (
-                &["daos_dsm_service::system", "daos_dsm::system", "daos_dsm::system="],
-                "error,daos_dsm_service::system=trace",
-            ),
             (&["info,daos_ds=off"], "info,daos_ds=off"),
             (&["[{pool}]=DBUG"], "error,[{pool}]=debug"),
             (&["daos[{rank=1}]"], "error,daos[{rank=1}]=trace"),
@@ -236,11 +237,12 @@ mod tests {
         }
     }
 
-    /// A facility would fall silent if its module were renamed.
+    /// A facility or a former name would fall silent if its module were renamed.
     #[test]
-    fn facilities_name_modules_that_exist() {
+    fn facilities_and_former_names_lead_to_modules_that_exist() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for module in FACILITIES.iter().flat_map(|(_, modules)| *modules) {
+        let of_facilities = FACILITIES.iter().flat_map(|(_, modules)| modules.iter().copied());
+        for module in of_facilities.chain(former::moved().map(|(now, _)| now)) {
             let (name, path) = module.split_once("::").unwrap_or((module, "lib"));
             let folder = match name {
                 "daos_umem" => "vos/umem".to_owned(),
