@@ -1,5 +1,6 @@
-"""The client stack is compiled in the crate `daos`, and programs only link it (client/src/compiled.rs)."""
+"""Where code is compiled: the client stack in the crate `daos` (client/src/compiled.rs), and the data path in engine/data."""
 
+import re
 import subprocess
 
 import pytest
@@ -18,3 +19,20 @@ def test_a_program_compiles_no_boxed_function_again(program):
     assert linked
     again = linked - boxed_functions("libdaos.rlib")
     assert not again, "client/src/compiled.rs must name the boxed functions that are new; objdump -dC shows the callers of these"
+
+
+DATA_PATH = re.compile(r"daos_dsm_target::(object|transaction|orders|hosting::routing)::|daos_dsr_service::|daos_parity::")
+
+
+def data_path_functions(library):
+    """The functions of the data path that a library defines or calls. To drop a value or to name a trait's methods is no work."""
+    listed = subprocess.run(["nm", "--demangle", programs() / library], capture_output=True, text=True, check=True).stdout
+    names = {line[19:] for line in listed.splitlines()}
+    return {name for name in names if DATA_PATH.match(name) and "::peers::" not in name}
+
+
+@pytest.mark.parametrize("library", ["libdaos_engine_control.rlib", "libdaos_engine.rlib"])
+def test_the_data_path_is_compiled_in_its_own_crate_only(library):
+    """A release build optimises the other crates of the engine less."""
+    assert len(data_path_functions("libdaos_engine_data.rlib")) > 100
+    assert not data_path_functions(library), "call it through engine/data, or through daos_dsm_target::Orders"

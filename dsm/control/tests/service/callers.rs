@@ -168,8 +168,11 @@ fn each_management_procedure_admits_the_callers_of_its_row() {
                 match call(&cluster, node, number(row), request(row[1], *identity)) {
                     Err(Status::NOT_PERMITTED | Status::ACCESS_DENIED) => "-",
                     Err(Status::NO_SUCH_PROCEDURE) => "unknown",
-                    Ok(body) if row[1] == "pool_list:shows_the_pool" => {
-                        if decode::<PoolList>(&body).expect("a list").pools.is_empty() { "-" } else { "yes" }
+                    Ok(body)
+                        if row[1] == "pool_list:shows_the_pool"
+                            && decode::<PoolList>(&body).expect("a list").pools.is_empty() =>
+                    {
+                        "-"
                     }
                     _ => "yes",
                 }
