@@ -19,7 +19,7 @@ cd "$(dirname "$0")/.."
 scripts/install.sh fuse3
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 profile=${QUICKSTART_PROFILE:-release}
-echo "building (the first time takes some minutes)"
+echo "building (the first time takes up to a quarter of an hour on two cores)"
 programs=$(scripts/build.sh "$profile" daos-engine daos-cli daos-bench dfuse --bin={daos_engine,daos,dmg,daos_perf,dfuse})
 PATH="$programs:$PATH"
 

@@ -15,6 +15,7 @@ LINK = re.compile(r"\]\(([^)\s]+)[^)]*\)|^\[[^\]]+\]: (\S+)", re.MULTILINE)
 FENCED = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
 PAGE = re.compile(r"(?<![\w/.-])(?:\.\./)*(docs/[\w/-]+\.(?:md|svg|png))(?:#([\w-]+))?")
 BARE_PAGE = re.compile(r"`([\w/-]+\.md)`")
+SOURCE = re.compile(r"`((?:client|dsm|dsp|dsr|engine|sim|vos|xstream)/[\w/-]+(?:\.rs|/))`")
 # A version of three numbers that is no part of an IP address, a commit, or the same in words.
 RELEASE = re.compile(
     r"(?<![\w.])0\.\d+\.\d+(?!\.?\d)|\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,40}\b|\b4756812\b"
@@ -67,6 +68,9 @@ def findings(root, name):
     prose = without_examples(text)
     for match in BARE_PAGE.finditer(prose):
         if not any((folder / match[1]).exists() for folder in (root, path.parent)):
+            yield "link", place(match)
+    for match in SOURCE.finditer(prose if name != "CHANGELOG.md" else ""):
+        if not any((folder / match[1]).exists() for folder in (root, path.parent, path.parent / "src")):
             yield "link", place(match)
     for match in LINK.finditer(prose):
         target, _, anchor = (match[1] or match[2]).partition("#")
@@ -152,6 +156,7 @@ def broken_rules(root, name, text):
         ("link", "docs/page.md", "[section](there.md#gone)"),
         ("link", "docs/page.md", "[no heading](there.md#comment)"),
         ("link", "page.md", "The design (`schedules.md`) says so."),
+        ("link", "page.md", "The code is in `dsm/gone/mod.rs`."),
         ("link", "code.rs", "// See `docs/gone.md`."),
         ("link", "code.rs", 'include_str!("../../docs/gone.md")'),
         ("link", "script.sh", "# See docs/there.md#gone"),

@@ -1,5 +1,17 @@
 //! What one xstream keeps: a [`Host`], and its [`Target`]s with their vpools and the volatile copies of handles.
 //!
+//! ```text
+//! hosting/      the host: its lease, its primaries, and the way of each request to its target
+//! orders/       the orders of the control plane and of other vpools
+//! handles/      the open handles, and the last call of each client
+//! object/       fetches, updates and lists
+//! transaction/  transactions over several vpools
+//! fair/         fair shares of the core and its drives
+//! space/        room, quotas and the aging of history
+//! health/       scrubbing, repair and the state of the disk
+//! hooks/        where the layers above plug in: leases, open files, parity
+//! ```
+//!
 //! # Invariants
 //!
 //! * The target knows no service. It does what [orders](daos_dsm::rpc::target::Order) say, and asks by [questions](daos_dsm::rpc::target::Question).

@@ -492,7 +492,7 @@ fn cells_leave_an_engine_whose_disk_keeps_failing() {
     assert!(!may_fail(Some(Bug::EndlessWait)).0, "nobody notices the canary");
 }
 
-/// Schedule 17: a vpool moves, and its cells stay where they are, under its name.
+/// Schedule 48: a vpool moves, and its cells stay where they are, under its name.
 #[test]
 fn a_vpool_that_has_moved_finds_its_cells() {
     let mut coded = Coded::filled(5, 1, "EC_2P1G1", None);
@@ -520,7 +520,7 @@ fn drain_without_a_vpool(bug: Option<Bug>) -> (Coded, Vec<usize>, usize) {
     (coded, replicas, holder)
 }
 
-/// Schedule 17: the engines that are there all say that they need nothing of the holder.
+/// Schedule 48: the engines that are there all say that they need nothing of the holder.
 #[test]
 fn no_engine_is_spared_by_counts_that_miss_a_vpool() {
     let is_spared = |bug| {

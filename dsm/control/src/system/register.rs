@@ -45,7 +45,7 @@ const GIVEN_UP: &[u8] = b"g ";
 const REPLICA: &[u8] = b"r ";
 /// The same of engines that an administrator has excluded.
 const EXCLUDED: &[u8] = b"x ";
-/// The same of the storages of release 0.1.0. Only `table/migration.rs` reads them.
+/// The same of the storages of release 0.1.0. Only `pools/migration.rs` reads them.
 pub(super) const STORAGES: &[u8] = b"s ";
 /// The same of what an administrator wants of an engine.
 const WISH: &[u8] = b"w ";
