@@ -2,7 +2,6 @@
 //!
 //! A session opens with [`procedure::BEGIN`] (a resync) or [`procedure::RESUME`] (a failover), and the secondary answers with a [`greeting`].
 //! After that every change is one [`Step`] in a [`Told`], sent with [`procedure::CHANGE`]. The usual write is one step, too: a [`commit`].
-//! `docs/dev/protocol.md` has the table of procedures.
 
 pub mod commit;
 pub mod greeting;
