@@ -1,4 +1,4 @@
-//! Schedules of the design that no other story tells. `docs/dev/testing.md` lists them all.
+//! Schedules of the design that no other story tells. `sim/README.md` lists them all.
 
 use daos_xstream::both;
 
