@@ -22,13 +22,15 @@ def test_a_program_compiles_no_boxed_function_again(program):
 
 
 DATA_PATH = re.compile(r"daos_dsm_target::(object|transaction|orders|hosting::routing)::|daos_dsr_service::|daos_parity::")
+# What the control plane uses of these modules. Neither carries out an order.
+SHARED = re.compile(r"daos_dsm_target::(orders::peers::|object::check_awaited)")
 
 
 def data_path_functions(library):
-    """The functions of the data path that a library defines or calls. To drop a value or to name a trait's methods is no work."""
+    """The functions of the data path that a library defines or calls."""
     listed = subprocess.run(["nm", "--demangle", programs() / library], capture_output=True, text=True, check=True).stdout
     names = {line[19:] for line in listed.splitlines()}
-    return {name for name in names if DATA_PATH.match(name) and "::peers::" not in name}
+    return {name for name in names if DATA_PATH.match(name) and not SHARED.match(name)}
 
 
 @pytest.mark.parametrize("library", ["libdaos_engine_control.rlib", "libdaos_engine.rlib"])
