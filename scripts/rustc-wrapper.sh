@@ -5,7 +5,7 @@
 # compute much are optimised, and no benchmark program is. Cargo's profiles can say that of a package, but not of single targets.
 [[ " $* " = *" --test "* || ($CARGO_PKG_NAME = daos-bench && -n $CARGO_BIN_NAME) ]] || exec "$@"
 case $CARGO_PKG_NAME/$CARGO_CRATE_NAME in
-daos/api | daos-drives/layer | daos-dsm-control/service | daos-dsp/tree | daos-dsr-service/copies | daos-sim/replicas) exec "$@" ;;
-daos-bench/pauses | daos-umem/crash | daos-umem/damage | daos-umem/pmem | daos-vos/*) exec "$@" ;;
+daos-drives/layer | daos-dsr-service/copies | daos-sim/replicas) exec "$@" ;;
+daos-bench/pauses | daos-umem/crash | daos-umem/damage | daos-umem/pmem | daos-vos/store) exec "$@" ;;
 *) exec "$@" -C opt-level=0 ;;
 esac

@@ -122,6 +122,7 @@ def test_a_user_over_a_limit_can_save_a_shorter_text(home, save):
     assert is_over(home, root, "echo more | cat >>notes", ALICE) and is_over(home, root, "truncate -s +1 notes", ALICE)
 
 
+@pytest.mark.slow
 def test_the_quota_of_a_folder_moves_with_it(home):
     engine, root = home.engine, home.mount()
     home.output(root, "mkdir -p project/deep other; head -c 5000 /dev/zero >project/deep/file; echo text >outside")

@@ -2,6 +2,7 @@
 
 import configparser
 
+import pytest
 from cluster import wait_until
 
 
@@ -20,6 +21,7 @@ def test_a_lone_engine_lists_users_with_s3_keys(engine):
     assert engine.run("dmg", "user", "list").stdout.split() == ["User", "S3", "keys", "root", "2"]
 
 
+@pytest.mark.slow
 def test_the_engines_that_serve_for_a_dead_one_are_named_together(cluster):
     cluster.start(3, copies=1)
     cluster.run("dmg", "pool", "create", "--size", "600MiB", "tank")

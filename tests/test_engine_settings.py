@@ -89,6 +89,7 @@ def test_endless_files_are_refused_with_their_limit(node, folder):
     assert "a server file may have at most 1.00 MiB" in node.refused_start()
 
 
+@pytest.mark.slow
 def test_a_pipe_is_read_but_not_waited_for(node, folder):
     node.run("bash", "-c", 'daos_engine --check --config <(cat "$0")', node.file)
     node.file = folder / "fifo"

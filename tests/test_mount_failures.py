@@ -65,6 +65,7 @@ def test_an_unmount_stores_everything(home):
 
 
 @only_write_back
+@pytest.mark.slow
 def test_df_finds_nothing_gathered(home):
     """So does `umount`, which asks for the same."""
     root = home.mount()

@@ -128,9 +128,9 @@ def test_one_scan_serves_all_handles_of_removed_files(home, history):
     "change",
     [
         lambda root: (root / "new").mkdir(),
-        lambda root: os.close(os.open(root / "new", os.O_CREAT)),
-        lambda root: (root / "old").unlink(),
-        lambda root: (root / "old").chmod(0o600),
+        pytest.param(lambda root: os.close(os.open(root / "new", os.O_CREAT)), marks=pytest.mark.slow),
+        pytest.param(lambda root: (root / "old").unlink(), marks=pytest.mark.slow),
+        pytest.param(lambda root: (root / "old").chmod(0o600), marks=pytest.mark.slow),
         lambda root: os.truncate(root / "old", 1),
     ],
     ids=["mkdir", "create", "unlink", "chmod", "truncate"],

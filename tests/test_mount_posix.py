@@ -108,6 +108,7 @@ def test_holes_take_no_blocks(home, folder):
         assert copy.st_size == 256 * MIB + 4 and copy.st_blocks * 512 < 4 * MIB
 
 
+@pytest.mark.slow
 def test_df_shows_the_space_of_a_removed_file(home):
     """Its history counted as used for an hour."""
     root = home.mount()

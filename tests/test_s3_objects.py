@@ -153,6 +153,7 @@ def test_links_are_not_followed_and_flags_are_kept(gateway, bucket, root):
             change("real/file")
 
 
+@pytest.mark.slow
 def test_only_a_bucket_without_any_file_is_deleted(gateway, bucket):
     with gateway.system.mounted(f"tank/{bucket.name}") as root:
         (root / "link").symlink_to("somewhere")

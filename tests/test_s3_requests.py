@@ -156,6 +156,7 @@ def test_a_form_without_a_key_holds_no_memory(gateway, bucket):
     assert b"not signed" in form.getresponse().read()
 
 
+@pytest.mark.slow
 def test_two_users_cannot_take_the_memory_for_documents(gateway, bucket):
     def put_tags(name):
         return ask(own, "PUT", f"/{name}?tagging", f"<Tagging>{' ' * 3 * MIB}<TagSet/></Tagging>")[0]

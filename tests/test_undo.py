@@ -135,6 +135,7 @@ def test_an_undo_that_was_killed_is_finished_by_running_it_again(engine, folder,
     assert contents(folder / "out") == expected
 
 
+@pytest.mark.slow
 def test_a_moment_that_is_gone_is_told_with_the_oldest_one(engine):
     engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
     engine.run("daos", "filesystem", "put", "daos://tank/home/file", input="one")
@@ -152,6 +153,7 @@ def test_a_moment_that_is_gone_is_told_with_the_oldest_one(engine):
     assert engine.run("daos", "filesystem", "cat", "daos://tank/home/file").stdout == "second"
 
 
+@pytest.mark.slow
 def test_a_time_means_the_same_moment_when_a_failed_restore_is_run_again(engine, folder):
     engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
     (folder / "file").write_bytes(os.urandom(MIB) * 32)
