@@ -68,7 +68,9 @@ pub fn meaning(rd_fac: u8) -> String {
     match rd_fac {
         0 => "one replica; no engine may fail".to_owned(),
         1 => "2 replicas; any one engine may fail".to_owned(),
-        _ => format!("{} replicas; any {rd_fac} engines may fail", u32::from(rd_fac) + 1),
+        _ => {
+            format!("{} replicas; the data outlasts the loss of any {rd_fac} engines", u32::from(rd_fac) + 1)
+        }
     }
 }
 
