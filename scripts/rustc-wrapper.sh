@@ -6,6 +6,6 @@
 [[ " $* " = *" --test "* || ($CARGO_PKG_NAME = daos-bench && -n $CARGO_BIN_NAME) ]] || exec "$@"
 case $CARGO_PKG_NAME/$CARGO_CRATE_NAME in
 daos-drives/layer | daos-dsr-service/copies | daos-sim/replicas) exec "$@" ;;
-daos-bench/pauses | daos-umem/crash | daos-umem/damage | daos-umem/pmem | daos-vos/store) exec "$@" ;;
+daos-bench/pauses | daos-umem/crash | daos-umem/damage | daos-umem/pmem | daos-vos/*) exec "$@" ;;
 *) exec "$@" -C opt-level=0 ;;
 esac
