@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Installs what is missing, builds, and runs the tests: scripts/test.sh [--quick | --full] [NAME ...]
 #
-#   --quick   only the linters and the Rust tests
-#   --full    also the linters, all seeds and the long checks: soak, chaos, packages, the guide, programs on a mount, fuzzing, sanitizers
-#   NAME      only the checks whose name contains it, such as sim, python or dsm/control
+#   --quick   only the linters and the Rust tests.
+#   --full    also the linters, all seeds and the long checks: soak, chaos, packages, the guide, programs on a mount, fuzzing, sanitizers.
+#   NAME      only the checks whose name contains it, such as sim, python or dsm/control.
 #
 # It needs root, for mounts, namespaces and other users. docs/dev/testing.md says what is tested.
 set -euo pipefail

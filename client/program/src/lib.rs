@@ -1,5 +1,6 @@
-//! What the client programs `daos`, `dmg`, `dfuse` and `daos_s3` share: the flags that find the system, the form of answers and
-//! failures, and how times, users and quotas are read and shown.
+//! What the client programs `daos`, `dmg`, `dfuse` and `daos_s3` share.
+//!
+//! That is the flags that find the system, the form of answers and failures, and the notation of times, users and quotas.
 
 #![forbid(unsafe_code)]
 
