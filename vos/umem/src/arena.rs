@@ -11,7 +11,7 @@
 
 mod system;
 
-use std::{fmt, ops::Range, ptr::NonNull, rc::Rc};
+use std::{cell::Cell, fmt, ops::Range, ptr::NonNull, rc::Rc};
 
 use crate::{
     Durable, HeapError,
@@ -23,6 +23,8 @@ use crate::{
 pub const PAGE_BYTES: u64 = 4096;
 
 const HUGE_PAGE_BYTES: usize = 2 << 20;
+/// A heap gets huge pages once it uses so many bytes. Most of a huge page would be wasted on a smaller one.
+const HUGE_HEAP_BYTES: u64 = 8 << 20;
 
 /// Who gave the memory, and so how it is given back.
 enum Owner {
@@ -42,10 +44,12 @@ pub struct Arena {
     residency: Option<Rc<Residency>>,
     /// Whether a page may be absent, so that every access has to look.
     is_paged: bool,
+    /// Huge pages are wanted, but the heap is still too small for them.
+    awaits_huge_pages: Cell<bool>,
 }
 
 impl Arena {
-    /// Reserves `length` bytes of zeros, on huge pages where the system has them. Memory is taken as it is touched.
+    /// Reserves `length` bytes of zeros, on huge pages once the heap is large. Memory is taken as it is touched.
     pub fn reserve(length: u64) -> Result<Self, HeapError> {
         let arena = Self::map(length)?;
         arena.use_huge_pages(true);
@@ -63,7 +67,11 @@ impl Arena {
     fn map(length: u64) -> Result<Self, HeapError> {
         let bytes = mapped_bytes(length)?;
         let base = system::map(bytes).ok_or(HeapError::NoMemory(length))?;
-        Ok(Self { base, length, owner: Owner::Anonymous(bytes), residency: None, is_paged: false })
+        Ok(Self::new(base, length, Owner::Anonymous(bytes)))
+    }
+
+    fn new(base: NonNull<u8>, length: u64, owner: Owner) -> Self {
+        Self { base, length, owner, residency: None, is_paged: false, awaits_huge_pages: Cell::new(false) }
     }
 
     /// Makes it `length` bytes long, unless it is. New bytes are zeros, or absent.
@@ -80,8 +88,21 @@ impl Arena {
         Ok(())
     }
 
-    /// Asks for huge pages, or for none: a huge page would keep absent neighbours in memory.
+    /// Asks for huge pages once the heap is [large](Self::note_end), or for none: a huge page would keep absent neighbours in memory.
     pub(crate) fn use_huge_pages(&self, is_wanted: bool) {
+        self.awaits_huge_pages.set(is_wanted);
+        self.advise_huge_pages(false);
+    }
+
+    /// Notes that the heap uses bytes up to `end`.
+    pub(crate) fn note_end(&self, end: u64) {
+        if end >= HUGE_HEAP_BYTES && self.awaits_huge_pages.replace(false) {
+            self.advise_huge_pages(true);
+        }
+    }
+
+    /// Always for the whole mapping: the kernel cannot move one whose parts differ.
+    fn advise_huge_pages(&self, is_wanted: bool) {
         if let Owner::Anonymous(mapped) = self.owner {
             system::advise_huge(self.base, mapped, is_wanted);
         }
@@ -176,7 +197,7 @@ impl Arena {
     /// `length` initialised bytes from `base`, which is aligned to [`PAGE_BYTES`], are valid for reads and writes while
     /// `holder` lives, and nothing else refers to them.
     pub(crate) unsafe fn adopt(base: NonNull<u8>, length: u64, holder: Box<dyn std::any::Any>) -> Self {
-        Self { base, length, owner: Owner::Held(holder), residency: None, is_paged: false }
+        Self::new(base, length, Owner::Held(holder))
     }
 
     /// Bytes.

@@ -241,6 +241,7 @@ impl Allocator {
                 self.zones.change(zone, |zone| zone.free &= !bit);
             }
             if entered {
+                ledger.arena.note_end(chunk_start(chunk + count));
                 ledger.arena.claim(chunk_start(chunk), u64::from(count) * CHUNK_BYTES);
                 return Ok(Some(chunk));
             }

@@ -316,6 +316,7 @@ impl Residency {
             self.mode.set(Mode::Warming);
             self.charge(more);
             arena.use_huge_pages(true);
+            arena.note_end(self.end.get() * PAGE_BYTES);
         }
         fits
     }

@@ -29,6 +29,8 @@ use zerocopy::IntoBytes;
 
 /// Frames aim at this size; under load everything that gathered during a write goes out in frames of up to this.
 const FRAME_BYTES: u64 = 1 << 20;
+/// A frame's buffer begins with this size, and grows with the frame. So a quiet log takes little memory.
+const SMALL_BUFFER_BYTES: u64 = 16 << 10;
 /// An open frame of this size goes out without being asked for.
 const EAGER_BYTES: u64 = 256 << 10;
 /// Closed frames in memory beyond which writers should wait.
@@ -121,7 +123,7 @@ impl LogBuffer {
             flush,
             checkpoint,
         };
-        log.open.buffer = log.frame_buffer(0);
+        log.open.buffer = log.frame_buffer();
         log
     }
 
@@ -130,15 +132,53 @@ impl LogBuffer {
         self.log_bytes / 8 - BLOCK
     }
 
-    fn frame_buffer(&mut self, bytes: u64) -> IoBuffer {
-        let wanted = FRAME_BYTES.min((self.log_bytes / 16).next_multiple_of(BLOCK));
-        let mut buffer = if bytes <= wanted {
-            self.spare.pop().unwrap_or_else(|| IoBuffer::zeroed(wanted as usize))
-        } else {
-            IoBuffer::zeroed(bytes as usize)
-        };
+    /// The most bytes of a frame, unless its first transaction alone has more.
+    fn frame_bytes_max(&self) -> u64 {
+        FRAME_BYTES.min((self.log_bytes / 16).next_multiple_of(BLOCK))
+    }
+
+    fn frame_buffer(&mut self) -> IoBuffer {
+        let small = SMALL_BUFFER_BYTES.min(self.frame_bytes_max());
+        let mut buffer = self.spare.pop().unwrap_or_else(|| IoBuffer::zeroed(small as usize));
         buffer.set_len(buffer.capacity());
         buffer
+    }
+
+    /// Makes room for a transaction of so many bytes in the open frame, or in the next one if it does not `join` the open one.
+    #[cold]
+    fn make_room(&mut self, bytes: u64, joins: bool) {
+        if !joins {
+            self.close();
+        }
+        let (used, capacity) = (self.open.used, self.open.buffer.capacity() as u64);
+        let needed = (used as u64 + bytes).next_multiple_of(BLOCK);
+        if needed <= capacity {
+            return;
+        }
+        let mut larger = IoBuffer::zeroed(needed.max((4 * capacity).min(self.frame_bytes_max())) as usize);
+        larger.as_mut_slice()[..used].copy_from_slice(&self.open.buffer.as_slice()[..used]);
+        let smaller = std::mem::replace(&mut self.open.buffer, larger);
+        if needed > self.frame_bytes_max() {
+            self.recycle(smaller);
+        }
+    }
+
+    /// Bytes of the buffers that wait for transactions.
+    fn ready_bytes(&self) -> u64 {
+        self.spare.iter().chain([&self.open.buffer]).map(|buffer| buffer.capacity() as u64).sum()
+    }
+
+    /// Whether [`shrink`](Self::shrink) has much to give back.
+    pub fn has_grown(&self) -> bool {
+        self.ready_bytes() > 4 * SMALL_BUFFER_BYTES
+    }
+
+    /// Gives back the memory that a busy time has needed.
+    pub fn shrink(&mut self) {
+        self.spare.clear();
+        if self.open.transactions == 0 {
+            self.open.buffer = self.frame_buffer();
+        }
     }
 
     /// Appends a transaction: the present content of these ranges (offset, length; any order, overlapping or not).
@@ -160,7 +200,9 @@ impl LogBuffer {
             return Err(HeapError::TransactionTooLarge);
         }
         let fits = self.open.used as u64 + whole <= self.open.buffer.capacity() as u64;
-        let (position, used) = if fits || self.open.transactions == 0 {
+        let joins =
+            fits || self.open.transactions == 0 || self.open.used as u64 + whole <= self.frame_bytes_max();
+        let (position, used) = if joins {
             (self.open.position, self.open.used as u64)
         } else {
             (self.open.position + frame_bytes((self.open.used - HEADER_BYTES) as u64), HEADER_BYTES as u64)
@@ -173,13 +215,7 @@ impl LogBuffer {
             });
         }
         if !fits {
-            self.close();
-            let needed = (HEADER_BYTES as u64 + whole).next_multiple_of(BLOCK);
-            if needed > self.open.buffer.capacity() as u64 {
-                let larger = self.frame_buffer(needed);
-                let usual = std::mem::replace(&mut self.open.buffer, larger);
-                self.recycle(usual);
-            }
+            self.make_room(whole, joins);
         }
         self.copy(arena, bytes);
         if !self.claiming.is_empty() {
@@ -302,7 +338,7 @@ impl LogBuffer {
     pub fn close(&mut self) -> (u64, u64) {
         if self.open.transactions > 0 {
             let position = self.open.position + frame_bytes((self.open.used - HEADER_BYTES) as u64);
-            let buffer = self.frame_buffer(0);
+            let buffer = self.frame_buffer();
             let next = Frame::new(position, buffer);
             self.closed.push_back(std::mem::replace(&mut self.open, next));
         }
@@ -349,8 +385,8 @@ impl LogBuffer {
 
     /// Takes a frame's buffer back for the next one.
     pub fn recycle(&mut self, buffer: IoBuffer) {
-        let usual = FRAME_BYTES.min((self.log_bytes / 16).next_multiple_of(BLOCK));
-        if buffer.capacity() as u64 == usual && self.spare.len() < BACKLOG_FRAMES_MAX {
+        let usual = SMALL_BUFFER_BYTES.min(self.frame_bytes_max())..=self.frame_bytes_max();
+        if usual.contains(&(buffer.capacity() as u64)) && self.spare.len() < BACKLOG_FRAMES_MAX {
             self.spare.push(buffer);
         }
     }
@@ -475,6 +511,29 @@ mod tests {
         ] {
             assert_eq!(logged(&arena, changed), expected, "{changed:?}");
         }
+    }
+
+    #[test]
+    fn buffers_grow_with_their_frames_and_shrink_again() {
+        let (arena, mut log) = (arena(), log());
+        assert_eq!(log.ready_bytes(), SMALL_BUFFER_BYTES);
+        for number in 0..300 {
+            log.append(&arena, [(number * 10_000, 5000)].into_iter(), false).expect("room");
+        }
+        let mut counts = Vec::new();
+        while let Some((_, frame, _)) = log.take() {
+            let header = FrameHeader::parse(&log.identity, frame.as_slice()).expect("a frame");
+            let payload = &frame.as_slice()[HEADER_BYTES..][..header.payload_bytes as usize];
+            let same =
+                |offset, bytes: &[u8]| (arena.values::<u8>(0, offset, 5000) == Ok(bytes)).then_some(());
+            assert_eq!(apply_payload(header.transactions, payload, same), Some(()));
+            counts.push(header.transactions);
+            log.recycle(frame);
+        }
+        assert_eq!(counts, [209, 91], "the first frame is full");
+        assert!(log.has_grown());
+        log.shrink();
+        assert_eq!(log.ready_bytes(), SMALL_BUFFER_BYTES);
     }
 
     /// Up to sixty ranges, some of them long, in a part of the arena that may be crowded.

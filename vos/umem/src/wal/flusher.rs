@@ -13,6 +13,8 @@ use crate::{
 const AGE_MAX: Duration = Duration::from_millis(10);
 /// A log that gets no frame between two looks is idle.
 const IDLE_LOOK: Duration = Duration::from_millis(50);
+/// A log that has been idle for so long gives back its large buffers.
+const SHRINK_AFTER: Duration = Duration::from_secs(2);
 
 /// A shorter frame reaches replicas as a commit, which leaves its padding out. For a longer one that is not worth a copy.
 const PADDED_BYTES_MAX: usize = 64 << 10;
@@ -23,7 +25,7 @@ pub(crate) async fn end_when_idle<E: Env>(mut wal: Rc<Wal<E>>) {
     while wal.check().is_ok() {
         let seen = wal.persisted.get();
         if seen <= ended {
-            wal.written.wait().await;
+            wait_while_idle(&wal, seen).await;
             continue;
         }
         // A store that closes meanwhile lets go of its files at once: the next primary waits for them.
@@ -34,6 +36,19 @@ pub(crate) async fn end_when_idle<E: Env>(mut wal: Rc<Wal<E>>) {
         if wal.check().is_ok() {
             ended = wal.with_log(|log| log.end_at(seen)).unwrap_or(ended);
         }
+    }
+}
+
+/// Waits for a frame after `end`, or until the log has shrunk.
+async fn wait_while_idle<E: Env>(wal: &Wal<E>, end: u64) {
+    if !wal.with_log(|log| log.has_grown()) {
+        return wal.written.wait().await;
+    }
+    let clock = wal.env.clock();
+    let deadline = clock.now() + SHRINK_AFTER;
+    wal.written.wait_or(clock.sleep_until(deadline)).await;
+    if wal.check().is_ok() && wal.persisted.get() == end && clock.now() >= deadline {
+        wal.with_log(|log| log.shrink());
     }
 }
 
