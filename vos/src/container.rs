@@ -10,7 +10,7 @@ mod journal;
 use std::{
     cell::{Cell, RefCell},
     mem::offset_of,
-    ops::Range,
+    ops::{ControlFlow, Range},
     rc::Rc,
 };
 
@@ -284,6 +284,21 @@ impl<E: Env> Container<E> {
                 visit(piece);
                 Ok(())
             })
+        })
+    }
+
+    /// The same, until `visit` breaks. The cost follows the pieces that are visited, and not the extents of the whole range.
+    /// Where a range has very many extents, one of them may come in two pieces.
+    pub fn fetch_array_front(
+        &self,
+        object: ObjectId,
+        keys: ArrayKeys<'_>,
+        range: Range<u64>,
+        epoch: Epoch,
+        mut visit: impl FnMut(Piece<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Error> {
+        self.view_at(epoch, |view| {
+            view.fetch_array_front(object, keys, range, epoch, &mut self.0.scratch.borrow_mut(), &mut visit)
         })
     }
 

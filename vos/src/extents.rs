@@ -62,7 +62,7 @@ pub(crate) use data::{
 };
 pub use end::EndSearch;
 pub(crate) use end::highest_end;
-pub(crate) use resolve::{Scratch, resolve};
+pub(crate) use resolve::{Scratch, resolve, resolve_front};
 pub(crate) use windows::{EMPTY_GROWTH, Windows};
 pub(crate) use write::{NewExtent, Source, abandon_head, forget_note, insert, remove};
 

@@ -8,7 +8,11 @@
 //! 1. the lines of the leaf, asked for together
 //! 2. the block with dkey, akey, version and value (2.5 lines), asked for together
 
-use std::{mem::offset_of, ops::Range, rc::Rc};
+use std::{
+    mem::offset_of,
+    ops::{ControlFlow, Range},
+    rc::Rc,
+};
 
 use daos_types::{Checksum, Epoch, ObjectId, ObjectType};
 use daos_umem::Heap;
@@ -132,25 +136,52 @@ impl<'h> View<'h> {
         scratch: &mut Scratch,
         visit: &mut dyn FnMut(Piece<'h>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        if range.end > ARRAY_BYTES_MAX || range.start > range.end {
-            return Err(Error::Invalid("the range reaches beyond 2^63"));
-        }
+        check_range(&range)?;
         let (head, hidden) = self.array(id, keys, epoch)?;
         extents::resolve(self.heap, head, range, (hidden, epoch.0), scratch)?;
         for segment in &scratch.segments {
-            let range = segment.start..segment.end;
-            let content = if segment.extent == 0 {
-                punched_or_miss(hidden)
-            } else {
-                let at = Epoch(memory::read::<Extent>(self.heap, segment.extent)?.epoch);
-                match extents::locate(self.heap, segment.extent, range.clone())? {
-                    ExtentSource::Punched => Fetched::Punched(at),
-                    source => Fetched::Value(PieceData { epoch: at, data: self.data_of(source, &range) }),
-                }
-            };
-            visit(Piece { range, content })?;
+            visit(self.piece(segment.start..segment.end, segment.extent, hidden)?)?;
         }
         Ok(())
+    }
+
+    /// The same until `visit` breaks, in windows. Extents far beyond that place cost nothing.
+    pub fn fetch_array_front(
+        &self,
+        id: ObjectId,
+        keys: Option<(&[u8], &[u8])>,
+        range: Range<u64>,
+        epoch: Epoch,
+        scratch: &mut Scratch,
+        visit: &mut dyn FnMut(Piece<'h>) -> ControlFlow<()>,
+    ) -> Result<(), Error> {
+        check_range(&range)?;
+        let (head, hidden) = self.array(id, keys, epoch)?;
+        let mut window = range.clone();
+        while !window.is_empty() {
+            let end = extents::resolve_front(self.heap, head, window.clone(), (hidden, epoch.0), scratch)?;
+            for segment in &scratch.segments {
+                if visit(self.piece(segment.start..segment.end, segment.extent, hidden)?).is_break() {
+                    return Ok(());
+                }
+            }
+            window = end..end.saturating_add((end - window.start).saturating_mul(2)).min(range.end);
+        }
+        Ok(())
+    }
+
+    /// What the extent at this place (0: none) shows of `range`.
+    #[inline]
+    fn piece(&self, range: Range<u64>, extent: u64, hidden: u64) -> Result<Piece<'h>, Error> {
+        if extent == 0 {
+            return Ok(Piece { range, content: punched_or_miss(hidden) });
+        }
+        let at = Epoch(memory::read::<Extent>(self.heap, extent)?.epoch);
+        let content = match extents::locate(self.heap, extent, range.clone())? {
+            ExtentSource::Punched => Fetched::Punched(at),
+            source => Fetched::Value(PieceData { epoch: at, data: self.data_of(source, &range) }),
+        };
+        Ok(Piece { range, content })
     }
 
     fn data_of(&self, source: ExtentSource<'h>, range: &Range<u64>) -> Data<'h> {
@@ -247,6 +278,13 @@ fn find_akey(heap: &Heap, class: Keys, root: u64, akey: &[u8]) -> Result<Option<
         return Ok((key_of(heap, record)? == akey).then_some(record));
     }
     tree::get(heap, class, root, &class.of(akey))
+}
+
+fn check_range(range: &Range<u64>) -> Result<(), Error> {
+    if range.end > ARRAY_BYTES_MAX || range.start > range.end {
+        return Err(Error::Invalid("the range reaches beyond 2^63"));
+    }
+    Ok(())
 }
 
 fn punched_or_miss<T>(hidden: u64) -> Fetched<T> {

@@ -17,6 +17,16 @@ const PROBES: u64 = 8;
 /// A sparse file is measured in so many windows of so many bytes. For a larger one they are a sample.
 const WINDOWS: u64 = 64;
 const WINDOW_BYTES: u64 = 16 << 20;
+/// A cell is fragmented if one reply names the extents of fewer bytes than this. That reply is the sample for the rest of the cell.
+const FRAGMENTED_BYTES: u64 = 256 << 10;
+
+/// What a measurement has found.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Measured {
+    pub(crate) bytes: u64,
+    /// The file consists of very many small writes. So `bytes` is an estimate, and was dear.
+    pub(crate) is_fragmented: bool,
+}
 
 /// The space of so many bytes without holes.
 pub(crate) fn rounded(bytes: u64) -> u64 {
@@ -44,49 +54,65 @@ impl<T: Store> Shared<T> {
     }
 
     /// The bytes that a file takes. `has_first` says whether its entry holds a first block.
-    pub(crate) async fn stored_bytes(&self, inode: &Inode, has_first: bool) -> Result<u64, FsError> {
+    pub(crate) async fn stored_bytes(&self, inode: &Inode, has_first: bool) -> Result<Measured, FsError> {
         if let Some(known) = self.known_stored_bytes(inode) {
-            return Ok(known);
+            return Ok(Measured { bytes: known, is_fragmented: false });
         }
         let (array, range) = (Array::open(&self.targets, inode.object)?, self.first_block()..inode.size);
         let first = if has_first { self.first_block() } else { 0 };
         let (mut data, mut asked) = self.measure(&array, windows(&range, CELL_BYTES, PROBES)).await?;
-        if data < asked && asked < range.end - range.start {
+        if data.bytes < asked && asked < range.end - range.start {
             (data, asked) = self.measure(&array, windows(&range, WINDOW_BYTES, WINDOWS)).await?;
         }
-        let scaled = (u128::from(data) * u128::from(range.end - range.start) / u128::from(asked)) as u64;
+        let scaled =
+            (u128::from(data.bytes) * u128::from(range.end - range.start) / u128::from(asked)) as u64;
         // Some programs skip a file without blocks, and a sample may miss all data.
         let least = u64::from(asked < range.end - range.start && array.size(self.read_epoch()).await? > 0);
-        Ok(rounded((first + scaled).max(least)))
+        Ok(Measured { bytes: rounded((first + scaled).max(least)), ..data })
     }
 
     /// The bytes of data in some ranges, and the bytes of the ranges.
-    async fn measure(&self, array: &Array<T>, ranges: Vec<Range<u64>>) -> Result<(u64, u64), FsError> {
+    async fn measure(&self, array: &Array<T>, ranges: Vec<Range<u64>>) -> Result<(Measured, u64), FsError> {
         let count = async |range: &Range<u64>| {
-            let (mut at, mut data) = (range.start, 0);
+            let (mut at, mut data) = (range.start, Measured::default());
             while at < range.end {
                 let (found, told) = array.places(self.read_epoch(), at..range.end).await?;
                 if told <= at {
                     return Err(FsError::Corrupt("a target tells nothing about a range".to_owned()));
                 }
-                data += found.iter().map(|found| found.end.saturating_sub(found.start.max(at))).sum::<u64>();
-                at = told;
+                let bytes: u64 =
+                    found.iter().map(|found| found.end.saturating_sub(found.start.max(at))).sum();
+                if told < range.end && told - at < FRAGMENTED_BYTES {
+                    let end = told.next_multiple_of(CELL_BYTES).min(range.end);
+                    data = Measured {
+                        bytes: data.bytes + bytes * (end - at) / (told - at),
+                        is_fragmented: true,
+                    };
+                    at = end;
+                } else {
+                    (data.bytes, at) = (data.bytes + bytes, told);
+                }
             }
             Ok(data)
         };
-        let data = join_all(ranges.iter().map(count)).await.into_iter().sum::<Result<u64, FsError>>()?;
+        let mut data = Measured::default();
+        for part in join_all(ranges.iter().map(count)).await {
+            let part = part?;
+            data.bytes += part.bytes;
+            data.is_fragmented |= part.is_fragmented;
+        }
         Ok((data, ranges.iter().map(|range| range.end - range.start).sum()))
     }
 }
 
 impl<T: Store> File<T> {
     /// The bytes that the file takes without its holes, rounded up to 4 KiB. A file whose holes eight probes miss counts as dense, and a
-    /// sparse file beyond 1 GiB is estimated from a sample.
+    /// sparse file beyond 1 GiB is estimated from a sample. So is a file of very many small writes.
     #[boxed]
     pub async fn stored_bytes(&self) -> Result<u64, FsError> {
         let (inode, file) = (self.stat().await?, &self.0);
         let content = file.content_now(file.shared.read_epoch(), crate::format::inode::AKEYS).await?;
-        file.shared.stored_bytes(&inode, !content.first.is_empty()).await
+        Ok(file.shared.stored_bytes(&inode, !content.first.is_empty()).await?.bytes)
     }
 }
 

@@ -3,12 +3,12 @@
 use std::{rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use daos_xstream::{Env, both, boxed};
+use daos_xstream::{Env, Time, both, boxed};
 
 use super::{
     Inner, Mount, Node, Seen,
     lookup::Known,
-    node::{Cached, Own},
+    node::{Cached, Estimate, Own},
     room::{Way, room_beside_inode},
     storing::Reach,
 };
@@ -22,6 +22,8 @@ use crate::{
 
 /// How long the times and links of a folder that has spread are believed. They cost requests to all its parts.
 const SPREAD_BELIEVED: Duration = Duration::from_millis(500);
+/// How long the estimated stored bytes of a file are believed while it only grows.
+const ESTIMATE_BELIEVED: Duration = Duration::from_secs(1);
 /// How often a writer looks whether the other writers of its file have gone.
 const TIDY_EVERY: Duration = Duration::from_secs(2);
 /// What an extended attribute takes beside its name and value, at most.
@@ -99,6 +101,7 @@ impl<E: Env> Inner<E> {
 
     async fn change_through(self: &Rc<Self>, node: &Node<E>, changes: &Changes) -> Result<(), FsError> {
         let _through = self.through(node).await?;
+        node.0.data.estimate.take();
         let at = node.0.at.borrow().clone();
         match node.handle() {
             Some(file) => file.apply(changes).await,
@@ -260,7 +263,7 @@ impl<E: Env> Inner<E> {
         node: &Node<E>,
         (contents, lease): Known,
     ) -> Result<Seen, FsError> {
-        let mut inode = contents.inode;
+        let (mut inode, mut believed) = (contents.inode, Time::NEVER);
         let (mut links, mut stored_bytes, mut leases) = (inode.links(), 0, vec![lease]);
         if node.0.folder.is_some() {
             let (times, count, lease) = self.own(node).await?;
@@ -271,7 +274,7 @@ impl<E: Env> Inner<E> {
             inode = Box::pin(self.root.directory()?.exact(inode)).await?;
             stored_bytes = rounded(inode.size);
         } else {
-            stored_bytes = self.stored_bytes(node, &inode, !contents.first.is_empty()).await?;
+            (stored_bytes, believed) = self.stored_bytes(node, &inode, !contents.first.is_empty()).await?;
         }
         if self.shared.is_orphan(&node.0.at.borrow()) || node.handle().is_some_and(|file| file.is_removed()) {
             links = 0;
@@ -282,19 +285,24 @@ impl<E: Env> Inner<E> {
             None => now,
         };
         let data_version = (!inode.writing).then(|| inode.changed ^ inode.size.rotate_left(40));
-        Ok(Seen { inode, links, stored_bytes, until, data_version })
+        Ok(Seen { inode, links, stored_bytes, until: until.min(believed), data_version })
     }
 
+    /// The stored bytes of a file, and the time until which they hold if its lease lasts.
     async fn stored_bytes(
         self: &Rc<Self>,
         node: &Node<E>,
         inode: &Inode,
         has_first: bool,
-    ) -> Result<u64, FsError> {
+    ) -> Result<(u64, Time), FsError> {
         let is_same = |cached: &&mut Cached| cached.now.inode.changed == inode.changed;
         let cached = || node.with_cached(|cached| Some(cached).filter(is_same)?.stored_bytes).flatten();
         if let Some(known) = self.shared.known_stored_bytes(inode).or_else(cached) {
-            return Ok(known);
+            return Ok((known, Time::NEVER));
+        }
+        let estimate = &node.0.data.estimate;
+        if let Some(last) = estimate.get().filter(|last| self.now() < last.until && last.size <= inode.size) {
+            return Ok((rounded((last.stored_bytes + (inode.size - last.size)).min(inode.size)), last.until));
         }
         let measure = async {
             if node.0.data.has_unstored(&(0..FILE_BYTES_MAX)) {
@@ -303,11 +311,17 @@ impl<E: Env> Inner<E> {
             self.shared.stored_bytes(inode, has_first).await
         };
         // A file with a lost part can still be listed, removed, and read elsewhere.
-        let Ok(bytes) = Box::pin(measure).await else { return Ok(rounded(inode.size)) };
+        let Ok(measured) = Box::pin(measure).await else { return Ok((rounded(inode.size), Time::NEVER)) };
+        let (bytes, until) = (measured.bytes, self.now() + ESTIMATE_BELIEVED);
+        estimate.set(measured.is_fragmented.then_some(Estimate {
+            stored_bytes: bytes,
+            size: inode.size,
+            until,
+        }));
         node.with_cached(|cached| {
             Some(cached).filter(is_same).map(|cached| cached.stored_bytes = Some(bytes))
         });
-        Ok(bytes)
+        Ok((bytes, Time::NEVER))
     }
 
     /// The times and links that a folder keeps of itself, and the lease under which they are cached.

@@ -195,6 +195,16 @@ pub(super) struct Data<E: Env> {
     pub(super) appending: Rc<Semaphore>,
     /// When the mark of other writers may be looked at again.
     pub(super) tidy_at: Cell<Time>,
+    pub(super) estimate: Cell<Option<Estimate>>,
+}
+
+/// The stored bytes of a file of very many small writes. It outlasts leases, which every append of another client ends.
+#[derive(Clone, Copy)]
+pub(super) struct Estimate {
+    pub(super) stored_bytes: u64,
+    /// The size that the file had.
+    pub(super) size: u64,
+    pub(super) until: Time,
 }
 
 impl<E: Env> Data<E> {
@@ -295,6 +305,7 @@ impl<E: Env> Node<E> {
                 written_at,
                 appending,
                 tidy_at,
+                estimate: Cell::new(None),
             },
         }))
     }

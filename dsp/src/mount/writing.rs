@@ -43,7 +43,9 @@ impl<E: Env> Mount<E> {
     #[boxed]
     pub async fn punch(&self, node: &Node<E>, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
         let _through = self.0.through(node).await?;
-        self.0.handle_of(node)?.punch(range, size_min).await
+        let punched = self.0.handle_of(node)?.punch(range, size_min).await;
+        node.0.data.estimate.take();
+        punched
     }
 }
 

@@ -368,7 +368,7 @@ impl<E: Env> Scan<E> {
                 candidate.0.stored_bytes.is_none().then_some(candidate)
             });
             in_batches(unknown, async |(found, has_first)| {
-                found.stored_bytes = Some(self.fs.0.stored_bytes(&found.inode, *has_first).await?);
+                found.stored_bytes = Some(self.fs.0.stored_bytes(&found.inode, *has_first).await?.bytes);
                 Ok(())
             })
             .await?;

@@ -1,6 +1,8 @@
 //! What hostile histories of an array cost: counted in nodes of the tree that are looked at, which no noise of a machine
 //! changes.
 
+use std::ops::ControlFlow;
+
 use daos_types::{Checksum, Cookie, Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType, Writer, WriterKind};
 use daos_xstream_sim::{Config, SimEnv, Simulation};
 use uuid::Uuid;
@@ -100,23 +102,27 @@ const HISTORIES: [History; 10] = [
     },
 ];
 
+async fn container(env: &World, count: u64) -> Container<World> {
+    let options = PoolOptions {
+        uuid: Uuid::from_u128(1),
+        media: MediaKind::Heap,
+        heap_bytes: (64 << 20) + count * 8192,
+        log_bytes: 0,
+        block_bytes: 0,
+    };
+    let pool = Pool::create(env, "pool", options).await.expect("a pool");
+    let uuid = Uuid::from_u128(2);
+    let _ = pool.container_create(uuid).expect("a container");
+    pool.container_open(uuid).expect("the container")
+}
+
 /// Nodes looked at, per write and per read, in the last part of a history of `count` writes.
 fn cost(history: &History, count: u64) -> (f64, f64) {
     let simulation = Simulation::new(1, Config::default());
     let node = simulation.add_node(1);
     let (write, read) = (history.write, history.read);
     let ended = simulation.block_on(&node, move |env: World| async move {
-        let options = PoolOptions {
-            uuid: Uuid::from_u128(1),
-            media: MediaKind::Heap,
-            heap_bytes: (64 << 20) + count * 8192,
-            log_bytes: 0,
-            block_bytes: 0,
-        };
-        let pool = Pool::create(&env, "pool", options).await.expect("a pool");
-        let uuid = Uuid::from_u128(2);
-        let _ = pool.container_create(uuid).expect("a container");
-        let container = pool.container_open(uuid).expect("the container");
+        let container = container(&env, count).await;
         let sample = count / 10;
         let mut writes = 0;
         for number in 0..count {
@@ -181,4 +187,46 @@ fn the_cost_of_a_step_grows_with_the_logarithm_of_the_history() {
         }
     }
     assert!(failed.is_empty(), "{failed:#?}");
+}
+
+/// A log of many short lines is read in replies of some hundred pieces. Each reply looked at all lines up to the end of the request.
+#[test]
+fn the_front_of_a_range_costs_little_however_many_extents_follow() {
+    const LINES: u64 = 60_000;
+    let simulation = Simulation::new(1, Config::default());
+    let ended = simulation.block_on(&simulation.add_node(1), |env: World| async move {
+        let container = container(&env, 0).await;
+        // Below the lines, and visible between them.
+        put(&container, 100_000..140_000, 1);
+        (0..LINES).for_each(|line| put(&container, line * 53..line * 53 + 50, 2 + line));
+        let front = |pieces_max: usize| {
+            let (before, mut pieces) = (visits::count(), Vec::new());
+            let visit = |piece: crate::Piece<'_>| {
+                pieces.push(piece_of(piece));
+                if pieces.len() < pieces_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            };
+            container.fetch_array_front(array(), None, 7..4 << 20, Epoch::MAX, visit).expect("a read");
+            (visits::count() - before, pieces)
+        };
+        let (before, mut whole) = (visits::count(), Vec::new());
+        container
+            .fetch_array(array(), None, 7..4 << 20, Epoch::MAX, |piece| whole.push(piece_of(piece)))
+            .expect("a read");
+        let whole_cost = visits::count() - before;
+        let (front_cost, _) = front(600);
+        assert!(front_cost * 4 < whole_cost, "{front_cost} nodes for the front, {whole_cost} for all");
+        let (_, mut pieces) = front(usize::MAX);
+        pieces.dedup_by(|next, last| {
+            let joins = (next.1, next.0.start) == (last.1, last.0.end);
+            last.0.end = if joins { next.0.end } else { last.0.end };
+            joins
+        });
+        assert!(pieces == whole, "the windows show other extents");
+    });
+    ended.expect("the run ends");
+}
+
+/// The range of a piece, and the epoch of its data.
+fn piece_of(piece: crate::Piece<'_>) -> (std::ops::Range<u64>, Option<Epoch>) {
+    (piece.range, if let Fetched::Value(data) = piece.content { Some(data.epoch) } else { None })
 }

@@ -53,6 +53,25 @@ pub(crate) fn resolve(
     resolve_at_most(Limit::NONE, heap, head, range, epochs, scratch).map(drop)
 }
 
+/// As [`resolve`], for a front part of `range` that has a bounded number of extents. Returns where that part ends.
+pub(crate) fn resolve_front(
+    heap: &Heap,
+    head: Option<&ArrayHead>,
+    mut range: Range<u64>,
+    epochs: (u64, u64),
+    scratch: &mut Scratch,
+) -> Result<u64, Error> {
+    // A single byte has at most one candidate on each level, unless the tree is damaged.
+    let limit = |range: &Range<u64>| if range.end - range.start > 1 { FRONT } else { Limit::NONE };
+    while !resolve_at_most(limit(&range), heap, head, range.clone(), epochs, scratch)? {
+        range.end = range.start + (range.end - range.start).div_ceil(8);
+    }
+    Ok(range.end)
+}
+
+/// What a front part may have: a few more extents than one reply can name.
+const FRONT: Limit = Limit { looked_at: usize::MAX, candidates: 1024 };
+
 /// How much there may be in a range that is resolved.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limit {

@@ -1,6 +1,6 @@
 //! Reads: from the store to the body of a reply, or to the client's memory.
 
-use std::{cell::Cell, rc::Rc};
+use std::{cell::Cell, ops::ControlFlow, rc::Rc};
 
 use daos_dsm::{
     epochs::EPOCH_LAST,
@@ -307,8 +307,8 @@ fn find_extent<E: Env>(
     let document = request.object().object_type() == ObjectType::Document;
     let keys = document.then_some((request.dkey(), record.key));
     let range = record.offset..record.offset + record.length;
-    let (mut covered, mut full, mut pieces) = (0u64, false, 0u32);
-    let fetched = container.fetch_array(
+    let (mut covered, mut pieces) = (0u64, 0u32);
+    let fetched = container.fetch_array_front(
         request.object(),
         keys,
         range,
@@ -318,15 +318,14 @@ fn find_extent<E: Env>(
             let data_bytes = if matches!(piece.content, Fetched::Value(_)) { length as usize } else { 0 };
             let comes_here = !request.is_bulk() && !request.has(flags::PLACES);
             let parts = match &piece.content {
-                Fetched::Value(PieceData { data: Data::Stored(block), .. }) if request.is_bulk() && !full => {
+                Fetched::Value(PieceData { data: Data::Stored(block), .. }) if request.is_bulk() => {
                     block.parts(PART_BYTES)
                 }
                 _ => Vec::new(),
             };
             let needed = if comes_here { PIECE_BYTES + data_bytes } else { parts.len().max(1) * PIECE_BYTES };
-            full |= needed > body_room || data_bytes > data_room;
-            if full {
-                return;
+            if needed > body_room || data_bytes > data_room {
+                return ControlFlow::Break(());
             }
             body_room -= needed;
             data_room -= data_bytes;
@@ -348,7 +347,7 @@ fn find_extent<E: Env>(
                         (place, pieces) = (place + length, pieces + 1);
                     }
                     covered += length;
-                    return;
+                    return ControlFlow::Continue(());
                 }
                 Fetched::Value(data) => {
                     let checksum = match &data.data {
@@ -364,6 +363,7 @@ fn find_extent<E: Env>(
             found.pieces.push(FetchedPiece::new(kind, epoch, length));
             pieces += 1;
             covered += length;
+            ControlFlow::Continue(())
         },
     );
     match fetched {

@@ -316,3 +316,43 @@ fn a_name_comes_back_in_a_folder_that_has_spread_unnoticed() {
     step.set(4);
     reach(5);
 }
+
+/// Appends to a log through two mounts became slower with each line. Each `stat` counted the stored bytes of all lines again.
+#[test]
+fn a_stat_of_a_growing_log_does_not_walk_its_lines() {
+    const LINES: u64 = 4000;
+    let cluster = Cluster::new(3, 3);
+    let client = cluster.client();
+    let counted = client.clone();
+    cluster.run(&client, move |tree| async move {
+        let writer = tree.remount().await.create("/log", attributes()).await.expect("made");
+        for line in 0..LINES {
+            writer.write(line * 50, daos_xstream::IoBuffer::copy_of(&[7; 50])).await.1.expect("written");
+        }
+        writer.close().await.expect("closed");
+        let (mount, writer) =
+            (mount(&tree, false), tree.with_new_handle().await.fs.open("/log").await.expect("open"));
+        let log = mount.lookup(&mount.root(), b"log").await.expect("an answer").0.expect("there").0;
+        let cost = async |line: u64| {
+            writer.append(daos_xstream::IoBuffer::copy_of(&[7; 50])).await.1.expect("appended");
+            let before = counted.messages();
+            let seen = mount.stat(&log).await.expect("there");
+            assert_eq!((seen.inode.size, seen.stored_bytes), (line * 50, (line * 50).next_multiple_of(4096)));
+            counted.messages() - before
+        };
+        for line in LINES + 1..LINES + 9 {
+            assert!(cost(line).await <= 3, "line {line}");
+        }
+        let before = counted.messages();
+        assert_eq!(writer.stored_bytes().await, Ok((LINES * 50 + 400).next_multiple_of(4096)));
+        assert_eq!(
+            counted.messages() - before,
+            2 * 3,
+            "requests for the attributes, the first block, and one sample"
+        );
+
+        mount.open(&log).await.expect("open");
+        mount.punch(&log, 0..1 << 20, 0).await.expect("punched");
+        assert_eq!(mount.stat(&log).await.expect("there").stored_bytes, 0);
+    });
+}
