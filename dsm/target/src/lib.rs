@@ -85,7 +85,7 @@ pub use hooks::{
 };
 pub use hosting::{Host, HostSetup, Orders, StartHost, start};
 pub use object::{Failed, check_awaited};
-pub use orders::peers::Peers;
+pub use orders::{counts::OrderCounts, peers::Peers};
 pub use shared::Ask;
 pub use space::aging::AgingUsage;
 pub use usage::TargetUsage;

@@ -23,6 +23,7 @@ use super::{
     epoch_clock::EpochClock,
     fair::{FairShares, Meters},
     misunderstood,
+    orders::counts::OrderCounts,
 };
 
 /// A target goes on announcing a write whose attempt is over.
@@ -73,8 +74,7 @@ pub(super) struct Shared<E: Env> {
     pub links: RefCell<Option<Rc<Engines<E>>>>,
     /// The system is known to work at feature level 2: only then the leader asks for marks.
     pub has_level_2: std::cell::Cell<bool>,
-    /// Orders that have asked a vpool about its space, or that of containers.
-    pub space_orders: std::cell::Cell<u64>,
+    pub orders: OrderCounts,
     pub use_module: Rc<UseModule<E>>,
     pub open_files: OpenFileLimits,
 }
@@ -89,6 +89,8 @@ impl<E: Env> Shared<E> {
     ) -> Result<Rc<Self>, Refusal> {
         let missing =
             || Refusal::new(Status::INTERNAL, "no module for open files was offered before the start");
+        // A world without metrics counts into the void.
+        let metrics = env.locals().get::<Metrics>().unwrap_or_default();
         Ok(Rc::new(Self {
             env: env.clone(),
             media,
@@ -96,16 +98,13 @@ impl<E: Env> Shared<E> {
             ask,
             quota_questions: UserPlaces::default(),
             clock: EpochClock::default(),
-            // A world without metrics counts into the void.
-            traffic: Traffic::new(
-                &env.locals().get::<Metrics>().map(|metrics| (*metrics).clone()).unwrap_or_default(),
-            ),
+            traffic: Traffic::new(&metrics),
             shares: FairShares::start(env),
             meters: Meters::default(),
             scrubbing: Semaphore::new(1),
             links: RefCell::default(),
             has_level_2: false.into(),
-            space_orders: 0.into(),
+            orders: OrderCounts::new(&metrics),
             use_module: env.locals().get().ok_or_else(missing)?,
             open_files,
         }))

@@ -127,7 +127,12 @@ impl<E: Env> Host<E> {
 
     /// How many orders have asked its vpools about their space, or that of containers.
     pub fn space_orders(&self) -> u64 {
-        self.shared.space_orders.get()
+        self.shared.orders.space.value()
+    }
+
+    /// The orders that its vpools have got.
+    pub fn order_counts(&self) -> &crate::OrderCounts {
+        &self.shared.orders
     }
 
     /// Whether the engine serves clients.

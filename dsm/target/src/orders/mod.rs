@@ -2,6 +2,7 @@
 //!
 //! [`Target::obey`] hands each order to its subject: [`vpools`], [`quotas`], [`epochs`], [`containers`], [`handles`] or
 //! [`transactions`]. [`obeyed`] sees that a repeated order is carried out once. [`peers`] and [`siblings`] send orders to other targets.
+//! [`counts`] has the metric.
 
 use daos_dsm::rpc::target::{Answer, Order, TransactShare};
 use daos_dsm_base::refusal::Refusal;
@@ -10,6 +11,7 @@ use daos_xstream::{Bug, Env, rpc::Status};
 use crate::{LOST, Target};
 
 mod containers;
+pub mod counts;
 mod epochs;
 mod handles;
 pub mod obeyed;
@@ -64,9 +66,7 @@ impl<E: Env> Target<E> {
 
     /// Does what an order says; returns when it is done.
     pub async fn obey(&self, order: Order) -> Result<Answer, Refusal> {
-        if asks_about_space(&order) {
-            self.shared.space_orders.update(|orders| orders + 1);
-        }
+        self.shared.orders.count(&order);
         // Making and opening a pool are boxed, so that the tasks of frequent orders stay small.
         match order {
             Order::PoolCreate { pool, share } => Box::pin(self.pool_create(pool, share)).await?,
@@ -150,15 +150,4 @@ impl<E: Env> Target<E> {
         }
         Ok(Answer::Done)
     }
-}
-
-/// Whether an order counts in [`Host::space_orders`](crate::Host::space_orders).
-fn asks_about_space(order: &Order) -> bool {
-    matches!(
-        order,
-        Order::PoolSpace { .. }
-            | Order::ContainerSpace { .. }
-            | Order::Weigh { .. }
-            | Order::KeepMargin { .. }
-    )
 }
