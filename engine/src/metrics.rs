@@ -102,7 +102,7 @@ struct Published {
 
 impl Published {
     fn copy(&mut self, env: &NodeEnv, endpoint: &Endpoint<NodeEnv>) {
-        for (name, total) in endpoint.counters().list() {
+        for (name, total) in endpoint.counters().list().chain(endpoint.batch_counters().list()) {
             self.counter(
                 &format!("engine_rpc_{name}_total"),
                 "Messages and requests, as the RPC layer counts them.",

@@ -1,5 +1,5 @@
 //! Any bytes as a message: taken apart without a panic, and what is accepted is what its header says.
-//! The same for the notes and names of encrypted bulk transfers.
+//! The same for batches, and for the notes and names of encrypted bulk transfers.
 #![no_main]
 
 // Included, because its crate would bring the ciphers into this build.
@@ -9,7 +9,7 @@ mod layout;
 
 use daos_xstream::{
     RemoteBuffer,
-    rpc::{HEADER_BYTES, Header},
+    rpc::{BATCH_MESSAGES_MAX, Batch, HEADER_BYTES, Header},
 };
 use layout::{CHUNK_BYTES, Name, STRIDE_BYTES, Span, TAG_BYTES};
 use libfuzzer_sys::fuzz_target;
@@ -18,6 +18,10 @@ use zerocopy::FromBytes;
 fuzz_target!(|message: &[u8]| {
     notes(message);
     pull(message);
+    batch(message);
+    if let Some((count, messages)) = message.split_first() {
+        batch(&[&[0x7c, 0xba, *count, 0, 0, 0, 0, 0], messages].concat());
+    }
     if let Ok((header, body)) = Header::parse(message) {
         assert_eq!(body.len() + HEADER_BYTES, message.len());
         let _ = (header.opcode(), header.status(), header.handle());
@@ -38,6 +42,20 @@ fuzz_target!(|message: &[u8]| {
         }
     }
 });
+
+/// The messages of a batch are as long as their headers say, and cover all of it.
+fn batch(bytes: &[u8]) {
+    let Some(batch) = Batch::parse(bytes) else { return };
+    assert!(Header::parse(bytes).is_err() && (1..=BATCH_MESSAGES_MAX).contains(&batch.len()));
+    assert_eq!(batch.clone().count(), usize::from(bytes[2]));
+    let mut start = 8;
+    for message in batch {
+        assert_eq!(message, &bytes[start..start + message.len()]);
+        assert_eq!(message[52..56], ((message.len() - HEADER_BYTES) as u32).to_le_bytes());
+        start += message.len().next_multiple_of(8);
+    }
+    assert_eq!(start, bytes.len());
+}
 
 /// Notes have one encoding, and name only bytes of their exposure.
 fn notes(plain: &[u8]) {

@@ -148,6 +148,12 @@ pub trait Fabric: 'static {
         self.message_bytes_max()
     }
 
+    /// Whether a send to `peer` costs so much that small messages should share one. A fabric that wraps another one must pass this on.
+    fn prefers_batches(&self, peer: PeerId) -> bool {
+        let _ = peer;
+        false
+    }
+
     /// Sends the concatenation of `parts` as one message, and copies it before it returns. [`FabricError::Busy`] means
     /// that nothing was sent and the caller may try again after progress.
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError>;

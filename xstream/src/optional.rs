@@ -52,6 +52,10 @@ impl<F: Fabric> Fabric for Option<F> {
         self.as_ref().map_or(0, |fabric| fabric.message_bytes_max_to(peer))
     }
 
+    fn prefers_batches(&self, peer: PeerId) -> bool {
+        self.as_ref().is_some_and(|fabric| fabric.prefers_batches(peer))
+    }
+
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         self.as_ref().ok_or(FabricError::PeerGone)?.send(peer, parts)
     }

@@ -135,6 +135,14 @@ impl<A: Fabric, B: Fabric> Fabric for Pair<A, B> {
         }
     }
 
+    #[inline]
+    fn prefers_batches(&self, peer: PeerId) -> bool {
+        match split(peer) {
+            First(peer) => self.first.prefers_batches(peer),
+            Second(peer) => self.second.prefers_batches(peer),
+        }
+    }
+
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         match split(peer) {
             First(peer) => self.first.send(peer, parts),

@@ -6,7 +6,7 @@ mod loopback;
 use std::{rc::Rc, time::Duration};
 
 use daos_xstream::{
-    Env, join_all,
+    Env, both, join_all,
     rpc::{Call, Endpoint, EndpointConfig, HEADER_BYTES, Opcode, Request, Responder, RpcError, Service},
     telemetry::Registry,
 };
@@ -68,6 +68,26 @@ fn a_call_allocates_nothing() {
     // And all of them were measured.
     let count = "engine_operations_seconds_count{module=\"echo\",operation=\"echo\"} 10101";
     assert!(registry.render().lines().any(|line| line == count), "{}", registry.render());
+}
+
+#[test]
+fn a_batch_allocates_nothing() {
+    let (client, engine, caller, server) = endpoints(EndpointConfig::default());
+    [&client, &engine].iter().for_each(|side| side.fabric().prefers_batches.set(true));
+    let calls = async |count: u32| {
+        for _ in 0..count {
+            assert_eq!(caller.call(PEER, &ECHO, &[b"x"]).await.unwrap().body(), b"x");
+        }
+    };
+    let allocations = |count| {
+        let four = both(both(calls(count), calls(count)), both(calls(count), calls(count)));
+        allocation_counter::measure(|| _ = run(&[&client, &engine], four)).count_total
+    };
+    allocations(100);
+    assert_eq!(allocations(1000), allocations(1), "4,000 calls allocate as much as four");
+    for side in [&caller, &server] {
+        assert!(side.batch_counters().batched_messages_sent.get() > 4000, "{:?}", side.batch_counters());
+    }
 }
 
 #[test]
@@ -163,7 +183,6 @@ fn slow_refusals_leave_time_to_poll() {
         client.scheduler().turn(true);
         client.fabric().stuck.set(false);
     };
-    let (reply, ()) =
-        run(&[&client, &engine], daos_xstream::both(caller.call(PEER, &ECHO, &[b"x"]), unblock));
+    let (reply, ()) = run(&[&client, &engine], both(caller.call(PEER, &ECHO, &[b"x"]), unblock));
     assert_eq!(reply.unwrap().body(), b"x");
 }

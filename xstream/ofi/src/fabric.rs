@@ -261,6 +261,12 @@ impl Fabric for OfiFabric {
         self.inner.message_bytes_max()
     }
 
+    /// Over `tcp` each send costs system calls on both sides.
+    #[inline]
+    fn prefers_batches(&self, _peer: PeerId) -> bool {
+        true
+    }
+
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         self.inner.send(peer, parts)
     }

@@ -508,6 +508,10 @@ impl<F: Fabric> Fabric for Secure<F> {
         self.below.message_bytes_max_to(peer) - if self.guard.is_some() { OVERHEAD } else { 0 }
     }
 
+    fn prefers_batches(&self, peer: PeerId) -> bool {
+        self.below.prefers_batches(peer)
+    }
+
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         let Some(guard) = &self.guard else { return self.below.send(peer, parts) };
         guard.send(&self.below, peer, parts)

@@ -16,7 +16,7 @@
 //! **Mailbox.** Bounded, in order per pair of cores, delayed; never loses while the node lives.
 //!
 //! **Network.** Messages of one connection arrive in order, whole, once, or not at all; connections overtake each other.
-//! A connection may break at any message ([`Config::connection_loss_ppm`]), when a partition lasts, or when a node
+//! A batch of RPC messages travels as one message. A connection may break at any message ([`Config::connection_loss_ppm`]), when a partition lasts, or when a node
 //! dies. What was under way is then lost. Each end learns of it at its own later time, and what it sends until then is
 //! lost too. Queues are bounded ([`FabricError::Busy`](daos_xstream::FabricError)). Remote writes land in parts, before
 //! their completion is seen, and even when who started them has died. They reach exposed memory only. *Not modelled:*

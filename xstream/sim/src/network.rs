@@ -9,7 +9,7 @@ use std::{
 
 use daos_xstream::{
     Access, Address, Credentials, Fabric, FabricError, Groups, IoBuffer, PeerId, RemoteBuffer, Sink,
-    TooManyGroups, sync::oneshot,
+    TooManyGroups, rpc::Batch, sync::oneshot,
 };
 
 use crate::{
@@ -199,9 +199,10 @@ fn arrive(world: &Rc<World>, connection: &Rc<Connection>, side: usize) {
         return break_connection(world, connection);
     }
     let Some(message) = connection.under_way[side].borrow_mut().pop_front() else { return };
-    world.messages.set((world.messages.get().0 + 1, world.messages.get().1 + message.len() as u64));
+    let messages = Batch::parse(&message).map_or(1, |batch| batch.len() as u64);
+    world.messages.set((world.messages.get().0 + messages, world.messages.get().1 + message.len() as u64));
     for end in &connection.ends {
-        world.nodes.borrow()[end.node as usize].messages.update(|count| count + 1);
+        world.nodes.borrow()[end.node as usize].messages.update(|count| count + messages);
     }
     world.record(Happening::Message, connection.id << 1 | side as u64, u64::from(crc32c::crc32c(&message)));
     let receiver = &connection.ends[1 - side];
@@ -337,6 +338,10 @@ impl Fabric for SimFabric {
 
     fn message_bytes_max(&self) -> usize {
         self.world.config.message_bytes_max
+    }
+
+    fn prefers_batches(&self, _peer: PeerId) -> bool {
+        self.world.nodes.borrow()[self.state.node as usize].knows_batches.get()
     }
 
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {

@@ -36,6 +36,8 @@ pub(crate) struct NodeState {
     lives: Cell<u64>,
     /// It has the key of an engine.
     pub is_engine: Cell<bool>,
+    /// See [`Node::set_batches`].
+    pub knows_batches: Cell<bool>,
     /// User ID, primary group and all groups of its process.
     pub account: RefCell<(u32, u32, Vec<u32>)>,
     /// How many of the next bulk transfers to it are damaged.
@@ -57,6 +59,7 @@ impl NodeState {
             life: RefCell::default(),
             lives: Cell::new(0),
             is_engine: Cell::new(false),
+            knows_batches: Cell::new(true),
             account: RefCell::new((1000, 1000, Vec::new())),
             transfers_to_damage: Cell::new(0),
             link: Default::default(),
@@ -106,6 +109,11 @@ impl Node {
     /// Others see its process as this user from now on, instead of user 1000 in group 1000.
     pub fn log_in(&self, uid: u32, gid: u32, groups: &[u32]) {
         self.state.account.replace((uid, gid, groups.to_vec()));
+    }
+
+    /// Without batches its endpoints are those of release 0.3.0: they offer none, and take one for garbage. Call it before they connect.
+    pub fn set_batches(&self, knows_batches: bool) {
+        self.state.knows_batches.set(knows_batches);
     }
 
     /// Whether it is switched on.
@@ -176,7 +184,7 @@ impl Node {
         self.state.link.iter().for_each(|direction| direction.bytes_per_second.set(bytes_per_second));
     }
 
-    /// Messages to and from this node that have arrived so far.
+    /// Messages to and from this node that have arrived so far. Each message of a batch counts.
     pub fn messages(&self) -> u64 {
         self.state.messages.get()
     }

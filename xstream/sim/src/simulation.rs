@@ -73,7 +73,7 @@ impl Simulation {
         self.world.steps.get()
     }
 
-    /// Messages that have arrived so far, and their bytes.
+    /// Messages that have arrived so far, and their bytes. Each message of a batch counts.
     pub fn messages(&self) -> (u64, u64) {
         self.world.messages.get()
     }

@@ -1,5 +1,7 @@
 //! What an endpoint does with bytes that no endpoint would send, and with more than it can take.
 
+mod batches;
+
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use daos_xstream::{

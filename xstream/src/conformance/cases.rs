@@ -50,6 +50,7 @@ pub async fn drive<E: Env>(endpoint: &Endpoint<E>, address: &Address) -> Result<
         calls_in_flight_keep_their_order,
         large_replies_in_flight,
         what_passes_is_counted,
+        calls_that_are_ready_together_share_sends,
         errors_are_told_apart,
         deadlines_hold,
         bulk_reads,
@@ -209,6 +210,23 @@ impl<'a, E: Env> Driver<'a, E> {
         ];
         let right = bytes.iter().all(|bytes| (CALLS * BODY_BYTES..2 * CALLS * BODY_BYTES).contains(bytes));
         check(right, || format!("{CALLS} calls of {BODY_BYTES} bytes counted as {bytes:?} bytes"))
+    }
+
+    async fn calls_that_are_ready_together_share_sends(&self) -> Outcome {
+        const CALLS: u64 = 64;
+        let Some(before) = self.counted() else { return Ok(()) };
+        for reply in join_all((0..CALLS).map(|_| self.call(ECHO, b"small"))).await {
+            let reply = reply.map_err(|error| error.to_string())?;
+            check(reply.body() == b"small", || "a wrong echo".to_owned())?;
+        }
+        let after = self.counted().unwrap_or_default();
+        let sends =
+            [after.messages_sent - before.messages_sent, after.messages_received - before.messages_received];
+        let is_right = match self.endpoint.env().fabric().prefers_batches(self.peer.get()) {
+            true => sends.iter().all(|sends| *sends <= CALLS / 8),
+            false => sends == [CALLS; 2],
+        };
+        check(is_right, || format!("{CALLS} calls at once took {sends:?} sends"))
     }
 
     async fn errors_are_told_apart(&self) -> Outcome {

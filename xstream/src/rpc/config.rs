@@ -9,7 +9,7 @@ use super::RANK_ANY;
 pub struct EndpointConfig {
     /// The rank of this engine; requests for another are refused. [`RANK_ANY`]: a client, or not known yet.
     pub rank: u32,
-    /// Messages taken from the fabric per poll.
+    /// Messages taken from the fabric per poll. A batch is taken whole, and an excess shortens the next poll.
     pub poll_limit: usize,
     /// Calls in flight to one peer; more wait here.
     pub calls_per_peer_max: u32,

@@ -3,14 +3,14 @@
 use std::cell::Cell;
 
 macro_rules! counters {
-    ($($(#[doc = $doc:literal])+ $name:ident;)*) => {
-        /// Counts since the endpoint was made.
+    ($(#[$meta:meta])+ pub struct $type:ident; $($(#[doc = $doc:literal])+ $name:ident;)*) => {
+        $(#[$meta])+
         #[derive(Clone, Debug, Default)]
-        pub struct Counters {
+        pub struct $type {
             $($(#[doc = $doc])+ pub $name: Cell<u64>,)*
         }
 
-        impl Counters {
+        impl $type {
             /// All counters by name.
             pub fn list(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name.get()),)*].into_iter()
@@ -20,6 +20,9 @@ macro_rules! counters {
 }
 
 counters! {
+    /// Counts since the endpoint was made.
+    pub struct Counters;
+
     /// Calls sent.
     calls;
     /// Calls that ended at their deadline.
@@ -62,6 +65,27 @@ counters! {
     peers_dropped_stuck;
     /// Peers that went away by themselves.
     peers_closed;
+}
+
+counters! {
+    /// Counts of batches since the endpoint was made. Each of their messages counts in [`Counters`], too.
+    #[non_exhaustive]
+    pub struct BatchCounters;
+
+    /// Batches sent.
+    batches_sent;
+    /// Requests and replies in them.
+    batched_messages_sent;
+    /// Batches received and well formed.
+    batches_received;
+    /// Requests and replies in them.
+    batched_messages_received;
+    /// Batches whose messages did not add up to their length.
+    malformed_batch;
+}
+
+pub(super) fn add(counter: &Cell<u64>, number: usize) {
+    counter.set(counter.get() + number as u64);
 }
 
 /// Adds one.

@@ -9,8 +9,8 @@ use std::{
 };
 
 use super::{
-    Call, Counters, EndpointConfig, HEADER_BYTES, Header, Kind, Malformed, Opcode, RANK_ANY, Rejected, Reply,
-    Request, Responder, RpcError, Service, SlowRequest, Status,
+    BatchCounters, Call, Counters, EndpointConfig, HEADER_BYTES, Header, Kind, Malformed, Opcode, RANK_ANY,
+    Rejected, Reply, Request, Responder, RpcError, Service, SlowRequest, Status,
     call::{BufferPool, CallId, Calls, Ended, Progress},
     counters::count,
     header::RequestFields,
@@ -21,8 +21,8 @@ use super::{
     shares::{Client, Shares},
 };
 use crate::{
-    Access, Address, Bug, Class, Clock, Env, Fabric, FabricError, IoBuffer, PeerId, RemoteBuffer, Rng, Sink,
-    Spawn, Time,
+    Access, Address, Bug, Class, Clock, Env, Fabric, FabricError, IoBuffer, PeerId, RemoteBuffer, Rng, Spawn,
+    Time,
     combine::race,
     sync::{Budget, Notify},
     telemetry::Metrics,
@@ -46,6 +46,7 @@ pub(super) struct Inner<E: Env> {
     pub env: E,
     pub requests_open: Cell<u32>,
     pub counters: Counters,
+    pub batch_counters: BatchCounters,
     pub meters: Meters,
     pub config: EndpointConfig,
     rank: Cell<u32>,
@@ -69,13 +70,17 @@ pub(super) struct Inner<E: Env> {
     pub outbox_bytes: Cell<usize>,
     /// Peers whose outbox is not empty.
     pub backlog: RefCell<Vec<Rc<Peer>>>,
+    /// Peers for which a batch was begun since the last poll.
+    pub gathering: RefCell<Vec<Rc<Peer>>>,
+    /// How many sends to take from the fabric at once: `poll_limit`, divided by the mean size of the last ones.
+    pub sends_per_poll: Cell<usize>,
     /// Peers to disconnect once no code of theirs or the fabric's runs.
     pub doomed: RefCell<Vec<Rc<Peer>>>,
     /// When the watch looks next, and how to make it look earlier.
     alarm_at: Cell<Time>,
     alarm: Notify,
     /// When the poll under way began, once somebody has asked; `None` between polls.
-    poll_time: Cell<Option<Time>>,
+    pub poll_time: Cell<Option<Time>>,
     /// See [`Endpoint::stop`].
     pub stops: Cell<bool>,
 }
@@ -94,6 +99,7 @@ impl<E: Env> Endpoint<E> {
             env: env.clone(),
             requests_open: Cell::new(0),
             counters: Counters::default(),
+            batch_counters: BatchCounters::default(),
             meters: Meters::new(config.poll_limit),
             rank: Cell::new(config.rank),
             starts: Cell::new(false),
@@ -109,6 +115,8 @@ impl<E: Env> Endpoint<E> {
             object_requests: Cell::new(0),
             outbox_bytes: Cell::new(0),
             backlog: RefCell::default(),
+            gathering: RefCell::default(),
+            sends_per_poll: Cell::new(config.poll_limit),
             doomed: RefCell::default(),
             alarm_at: Cell::new(Time::NEVER),
             alarm: Notify::new(),
@@ -178,6 +186,7 @@ impl<E: Env> Endpoint<E> {
     /// The process is about to end. Whose request has no answer by then hears so, and asks again later.
     pub fn stop(&self) {
         self.0.stops.set(true);
+        self.0.send_batches();
     }
 
     /// The world that the endpoint lives in.
@@ -188,6 +197,16 @@ impl<E: Env> Endpoint<E> {
     /// What has happened so far.
     pub fn counters(&self) -> &Counters {
         &self.0.counters
+    }
+
+    /// The same for batches.
+    pub fn batch_counters(&self) -> &BatchCounters {
+        &self.0.batch_counters
+    }
+
+    /// Whether messages may be waiting for the next poll, to travel in a batch.
+    pub fn is_gathering(&self) -> bool {
+        !self.0.gathering.borrow().is_empty()
     }
 
     /// Peers known, calls open, requests being served.
@@ -231,6 +250,9 @@ impl<E: Env> Endpoint<E> {
         let exposed = self.0.env.fabric().expose(peer, buffer, access);
         let exposed = exposed.map_err(|(buffer, error)| (buffer, RpcError::from(error)))?;
         let remote = self.0.env.fabric().remote(&exposed);
+        if let Some(peer) = self.0.peers.find(peer) {
+            peer.gathering.note_exposure();
+        }
         Ok((exposed, remote))
     }
 
@@ -327,50 +349,9 @@ impl<E: Env> Drop for OpenCall<'_, E> {
     }
 }
 
-/// What the fabric hands up.
-struct Intake<'a, E: Env>(&'a Rc<Inner<E>>);
-
-impl<E: Env> Sink for Intake<'_, E> {
-    fn message(&mut self, peer: PeerId, bytes: &[u8]) {
-        let peer = self.0.peers.get(peer);
-        if peer.gone.get() {
-            return;
-        }
-        match Header::parse(bytes) {
-            Ok((header, body)) => {
-                peer.atone();
-                match header.kind() {
-                    Kind::Request => self.0.serve(&peer, header, body),
-                    Kind::Reply => self.0.accept(&peer, header, bytes),
-                }
-            }
-            Err(rejected) => self.0.reject(&peer, &rejected),
-        }
-    }
-
-    fn closed(&mut self, peer: PeerId) {
-        count(&self.0.counters.peers_closed);
-        self.0.forget(peer);
-    }
-}
-
 impl<E: Env> Inner<E> {
-    /// Moves everything forward once; returns how many things happened.
-    fn poll(self: &Rc<Self>) -> usize {
-        let mut done = 0;
-        if !self.backlog.borrow().is_empty() {
-            done += self.flush();
-        }
-        done += self.env.fabric().poll(self.config.poll_limit, &mut Intake(self));
-        if let Some(began) = self.poll_time.take() {
-            self.meters.poll_ended(began, || self.env.clock().now());
-        }
-        self.bury();
-        done
-    }
-
     /// Serves a request.
-    fn serve(self: &Rc<Self>, peer: &Rc<Peer>, header: &Header, body: &[u8]) {
+    pub fn serve(self: &Rc<Self>, peer: &Rc<Peer>, header: &Header, body: &[u8]) {
         let refuse = |status, text: &str| {
             self.answer(peer, header.opcode(), header.request_id(), status, 0, &[text.as_bytes()]);
         };
@@ -397,7 +378,7 @@ impl<E: Env> Inner<E> {
             return self.blame(peer);
         };
         // A reply that waits for its peer to take it has its request's place still: who never reads gets no more.
-        let places = peer.requests_open.get() as usize + peer.outbox.borrow().len();
+        let places = peer.requests_open.get() as usize + peer.outbox.borrow().len() + peer.gathering.count();
         if places >= self.config.requests_per_peer_max as usize
             || !self.has_place(peer, header.opcode().module())
         {
@@ -453,7 +434,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// Takes a reply.
-    fn accept(&self, peer: &Rc<Peer>, header: &Header, message: &[u8]) {
+    pub fn accept(&self, peer: &Rc<Peer>, header: &Header, message: &[u8]) {
         let make = || match header.status() {
             Status::OK => Ok(Reply::copy_of(&self.buffers, message)),
             status => {
@@ -473,7 +454,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// Deals with a message that did not parse.
-    fn reject(&self, peer: &Rc<Peer>, rejected: &Rejected<'_>) {
+    pub fn reject(&self, peer: &Rc<Peer>, rejected: &Rejected<'_>) {
         let reason = rejected.reason;
         count(match reason {
             Malformed::Truncated => &self.counters.malformed_truncated,
@@ -528,7 +509,8 @@ impl<E: Env> Inner<E> {
         // What is being closed fails. That says nothing about the storage, nor about what the request has done.
         let is_closing = self.stops.get() && matches!(status, Status::READ_ONLY | Status::MEDIA_FAILED);
         let status = if is_closing { Status::SHUTTING_DOWN } else { status };
-        let header = Header::reply(opcode, request_id, status, map_version, body);
+        let offers_batches = self.env.fabric().prefers_batches(peer.id);
+        let header = Header::reply(opcode, request_id, status, map_version, offers_batches, body);
         if self.transmit(peer, &header, body).is_err() {
             count(&self.counters.replies_lost);
         }

@@ -13,6 +13,7 @@
 //!   CRC32C of the 60 before them. So peers of different versions can tell each other so.
 //! * `body_length` counts all bytes that follow the header, and `body_checksum` is their CRC32C.
 //! * In a request, `status` holds the [send time](Header::sent_ticks) of a change, and is zero otherwise.
+//! * In a reply, the lowest bit of `flags` says that the sender takes [batches](super::Batch). Older peers send 0, and ignore it.
 
 use uuid::Uuid;
 use zerocopy::{
@@ -32,6 +33,8 @@ pub const HEADER_BYTES: usize = 64;
 pub const RANK_ANY: u32 = u32::MAX;
 
 const MAGIC: u16 = 0xda05;
+/// A flag of replies.
+const OFFERS_BATCHES: u16 = 1;
 
 /// Which procedure of which module a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -135,6 +138,7 @@ impl Header {
         request_id: u64,
         status: Status,
         map_version: u32,
+        offers_batches: bool,
         body: &[&[u8]],
     ) -> Self {
         Self {
@@ -142,7 +146,7 @@ impl Header {
             version: PROTOCOL_VERSION,
             kind: Kind::Reply as u8,
             opcode: U16::new(opcode.0),
-            flags: U16::ZERO,
+            flags: U16::new(if offers_batches { OFFERS_BATCHES } else { 0 }),
             request_id: U64::new(request_id),
             rank: U32::new(RANK_ANY),
             target: U32::ZERO,
@@ -222,6 +226,17 @@ impl Header {
     /// Bits whose meaning is the procedure's.
     pub fn flags(&self) -> u16 {
         self.flags.get()
+    }
+
+    /// Whether this is a reply whose sender takes batches.
+    #[inline]
+    pub(super) fn offers_batches(&self) -> bool {
+        self.kind() == Kind::Reply && self.flags() & OFFERS_BATCHES != 0
+    }
+
+    /// The bytes that follow, as far as the header says.
+    pub(super) fn body_length(&self) -> usize {
+        self.body_length.get() as usize
     }
 
     /// The caller's number for the request; comes back in the reply.

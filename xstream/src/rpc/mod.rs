@@ -2,7 +2,7 @@
 //!
 //! One [`Endpoint`] per xstream, or per client, calls and serves at the same time. A request carries a fixed
 //! [`Header`] and a body whose meaning is its module's; what is too large for a message moves by bulk, driven by the
-//! engine.
+//! engine. Small messages to one peer that are ready together travel in one [`Batch`], where the fabric prefers that.
 //!
 //! # Invariants
 //!
@@ -18,15 +18,18 @@
 //! * No borrow of the endpoint's state is held while a service or a waker runs, so both may call the endpoint.
 //! * In steady state a null RPC allocates nothing on either side.
 
+mod batch;
 mod call;
 mod config;
 mod counters;
 mod endpoint;
+mod gathering;
 mod header;
 mod load;
 mod meter;
 mod ordering;
 mod peer;
+mod receiving;
 mod sending;
 mod service;
 mod shares;
@@ -34,9 +37,10 @@ mod slowest;
 mod status;
 pub mod system;
 
+pub use batch::{BATCH_MESSAGES_MAX, Batch};
 pub use call::{Call, Reply, RpcError};
 pub use config::EndpointConfig;
-pub use counters::Counters;
+pub use counters::{BatchCounters, Counters};
 pub use endpoint::Endpoint;
 pub use header::{
     HEADER_BYTES, Header, Kind, Malformed, Opcode, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, RANK_ANY, Rejected,

@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use super::{call::CallId, ordering::PeerOrdering, shares::Client};
+use super::{call::CallId, gathering::PeerGathering, ordering::PeerOrdering, shares::Client};
 use crate::{PeerId, Time};
 
 /// Weight of one malformed message against well-formed ones.
@@ -33,6 +33,7 @@ pub(super) struct Peer {
     /// Its share of the endpoint, from its first request on.
     pub client: OnceCell<Client>,
     pub ordering: PeerOrdering,
+    pub gathering: PeerGathering,
     guilt: Cell<u32>,
 }
 
@@ -49,6 +50,7 @@ impl Peer {
             client: OnceCell::new(),
             outbox_since: Cell::new(Time::NEVER),
             ordering: PeerOrdering::default(),
+            gathering: PeerGathering::default(),
             guilt: Cell::new(0),
         }
     }

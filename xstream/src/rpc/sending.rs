@@ -11,18 +11,20 @@ use crate::{Clock, Env, Fabric, FabricError, PeerId, Time};
 const RETRY_INTERVAL: Duration = Duration::from_micros(100);
 
 impl<E: Env> Inner<E> {
-    /// Sends a message, or puts it aside in order if the fabric is busy.
+    /// Sends a message, [gathers](super::gathering) it, or puts it aside in order if the fabric is busy.
     pub(super) fn transmit(
         &self,
         peer: &Rc<Peer>,
         header: &Header,
         body: &[&[u8]],
     ) -> Result<(), FabricError> {
+        if peer.gathering.takes_batches() && self.gather(peer, header, body) {
+            return Ok(());
+        }
         if peer.gone.get() {
             return Err(FabricError::PeerGone);
         }
-        let was_empty = peer.outbox.borrow().is_empty();
-        if was_empty {
+        if peer.outbox.borrow().is_empty() {
             match with_parts(header.as_bytes(), body, |parts| self.env.fabric().send(peer.id, parts)) {
                 Err(FabricError::Busy) => {}
                 Err(FabricError::PeerGone) => {
@@ -32,6 +34,15 @@ impl<E: Env> Inner<E> {
                 other => return other,
             }
         }
+        self.put_aside(peer, header.as_bytes(), body)
+    }
+
+    /// Appends the message that consists of `first` and `rest` to the peer's outbox.
+    pub(super) fn put_aside(&self, peer: &Rc<Peer>, first: &[u8], rest: &[&[u8]]) -> Result<(), FabricError> {
+        if peer.gone.get() {
+            return Err(FabricError::PeerGone);
+        }
+        let was_empty = peer.outbox.borrow().is_empty();
         count(&self.counters.sends_deferred);
         if peer.outbox.borrow().len() >= self.config.outbox_messages_max {
             count(&self.counters.peers_dropped_stuck);
@@ -39,8 +50,8 @@ impl<E: Env> Inner<E> {
             return Err(FabricError::PeerGone);
         }
         let mut message = self.buffers.take();
-        message.extend_from_slice(header.as_bytes());
-        body.iter().for_each(|part| message.extend_from_slice(part));
+        message.extend_from_slice(first);
+        rest.iter().for_each(|part| message.extend_from_slice(part));
         self.count_outbox(peer, message.len() as isize);
         peer.outbox.borrow_mut().push_back(message);
         if was_empty {

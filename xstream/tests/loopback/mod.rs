@@ -43,6 +43,7 @@ pub struct Loopback {
     pub stuck: Cell<bool>,
     /// How long a refused send takes.
     pub refusal_time: Cell<Duration>,
+    pub prefers_batches: Cell<bool>,
     disconnected: Cell<bool>,
 }
 
@@ -73,6 +74,10 @@ impl Fabric for Loopback {
 
     fn message_bytes_max(&self) -> usize {
         MESSAGE_BYTES_MAX
+    }
+
+    fn prefers_batches(&self, _peer: PeerId) -> bool {
+        self.prefers_batches.get()
     }
 
     fn send(&self, _peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
@@ -303,6 +308,7 @@ pub fn pair() -> (Local, Local) {
                 outgoing: outgoing.clone(),
                 stuck: Cell::new(false),
                 refusal_time: Cell::default(),
+                prefers_batches: Cell::new(false),
                 disconnected: Cell::new(false),
             },
             media: NoMedia,
