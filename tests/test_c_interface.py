@@ -8,7 +8,7 @@ import subprocess
 from contextlib import ExitStack
 
 import pytest
-from cluster import REPOSITORY, programs, wait_until
+from cluster import REPOSITORY, Engine, programs, wait_until
 from mounts import Home
 
 TESTS = REPOSITORY / "client/capi/tests"
@@ -67,6 +67,23 @@ def test_c_and_python_read_what_the_other_has_stored(sdk, shared_engine, daos, f
             assert container.array(array).read(40, 8) == b"12345678"
     assert shared_engine.run("daos", "array", "read", "tank", f"exchange-{oclass}", array).stdout == "\0" * 40 + "12345678"
     shared_engine.run("daos", "object", "query", "tank", f"exchange-{oclass}", array)
+
+
+def test_requests_of_events_share_sends_and_leave_with_the_last_finished_event(sdk, folder):
+    engine = Engine(folder / "engine", "--size", "1GiB", "--targets", "1", "--fabric", "tcp")
+
+    def total(name):
+        return sum(engine.json("dmg", "telemetry", "metrics", "--filter", f"engine_rpc_{name}_total")["metrics"].values())
+
+    try:
+        engine.start()
+        engine.run("dmg", "pool", "create", "tank")
+        engine.run("daos", "container", "create", "tank", "keys")
+        engine.run(built(sdk, "batches", folder), "tank", "keys")
+        # Three times, eleven puts wait behind one that leaves alone.
+        wait_until("the puts share sends", lambda: total("batched_messages_received") - total("batches_received") >= 30)
+    finally:
+        engine.stop()
 
 
 def test_another_user_cannot_lead_a_path_into_a_container(sdk, shared_engine, folder):

@@ -2,7 +2,10 @@
  *
  * A call with an event returns 0, and completes the event with its result in ev_error, also if its arguments are refused.
  * It returns an error itself only before daos_init, if the event is invalid or busy, or if a dfs_ call has no open file or no
- * d_sg_list_t. Nothing is queued then, and an idle event has that error in ev_error. */
+ * d_sg_list_t. Nothing is queued then, and an idle event has that error in ev_error.
+ *
+ * Over a network, a request may wait to share a send with later ones, but only while finished events wait in its event's queue.
+ * It leaves at the latest when the last of those is taken out. */
 #ifndef DAOS_EVENT_H
 #define DAOS_EVENT_H
 

@@ -68,17 +68,19 @@ pub unsafe fn begin<C: Call>(
         }
         // SAFETY: the caller says so.
         let flight = unsafe { Flight::begin(event, style, Some(threads.clone())) }?;
-        threads.call(|world| async move {
+        let queue = flight.queue();
+        let launch = |world: Rc<World>| async move {
             let own = world.clone();
             let mut rest = Box::pin(caught(async move { call(own).await }));
-            // The request leaves now, whenever somebody asks for the answer.
+            // The request is made now, whenever somebody asks for the answer.
             match poll_fn(|context| Poll::Ready(rest.as_mut().poll(context))).await {
                 Poll::Ready(Ok(())) => flight.end(Ok(())),
                 Poll::Ready(Err(fault)) => return flight.refuse(fault),
                 Poll::Pending => world.spawn(async move { flight.end(rest.await) }),
             }
             Ok(())
-        })
+        };
+        threads.call_holding(launch, &|| queue.as_ref().is_some_and(|queue| queue.hold()))
     });
     if code != 0 {
         // SAFETY: the caller says so, and this call has not launched the event.

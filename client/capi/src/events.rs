@@ -4,6 +4,8 @@
 //!
 //! * An event's memory is ours from [`Flight::begin`] until the caller is told that it is done, and not a moment longer.
 //! * Whoever changes the state of an event that has a queue holds that queue's lock, unless the event is idle.
+//! * The request of an event may wait for a batch only while finished events wait in its queue: the program is about to
+//!   take those, and to launch more. Whoever takes the last one sends the requests.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -77,6 +79,8 @@ pub struct Queue(Mutex<Waiting>);
 struct Waiting {
     done: VecDeque<Place>,
     under_way: BTreeSet<Place>,
+    /// Requests may be waiting for a batch.
+    is_holding: bool,
 }
 
 impl Queue {
@@ -89,7 +93,27 @@ impl Queue {
         let count = waiting.done.len().min(events_max);
         let taken: Vec<_> = waiting.done.drain(..count).collect();
         taken.iter().for_each(|place| place.event().state.store(IDLE, Ordering::Release));
+        Self::unlock(waiting);
         taken
+    }
+
+    /// Whether the request of an event that was just launched may wait for the next poll.
+    pub fn hold(&self) -> bool {
+        let mut waiting = self.lock();
+        let has_finished = !waiting.done.is_empty();
+        waiting.is_holding |= has_finished;
+        has_finished
+    }
+
+    /// Lets go of the queue after events were taken out. If none is left, the requests that have waited leave.
+    fn unlock(mut waiting: MutexGuard<'_, Waiting>) {
+        let is_due = waiting.done.is_empty() && std::mem::take(&mut waiting.is_holding);
+        drop(waiting);
+        if is_due && let Ok(threads) = library::threads() {
+            threads.flush();
+            // Finishes the events whose replies that poll has brought. Then the next request can wait for a batch, too.
+            threads.work_for(Duration::ZERO, || false);
+        }
     }
 }
 
@@ -128,6 +152,10 @@ impl Flight {
         }
         library.events.fetch_add(1, Ordering::Relaxed);
         Ok(Self { place, style, queue, library, threads })
+    }
+
+    pub fn queue(&self) -> Option<Arc<Queue>> {
+        self.queue.clone()
     }
 
     /// Ends a call that has failed before it had to wait. Returns the result of the call itself.
@@ -323,6 +351,9 @@ fn forget(place: Place) -> Result<(), Fault> {
         waiting.done.retain(|other| *other != place);
     }
     event.state.store(IDLE, Ordering::Release);
+    if let Some(waiting) = waiting {
+        Queue::unlock(waiting);
+    }
     Ok(())
 }
 

@@ -153,10 +153,20 @@ impl<S: 'static> Threads<S> {
         &self,
         call: impl FnOnce(Rc<S>) -> F + Send + 'static,
     ) -> T {
+        self.call_holding(call, &|| false)
+    }
+
+    /// The same for a call that only starts requests. If they are gathered for a batch, `hold` says whether they may wait for more.
+    /// Whoever says so has to [`flush`](Self::flush) later.
+    pub fn call_holding<T: Send + 'static, F: Future<Output = T> + 'static>(
+        &self,
+        call: impl FnOnce(Rc<S>) -> F + Send + 'static,
+        hold: &dyn Fn() -> bool,
+    ) -> T {
         let shared = &self.0;
         // Nobody else is at work: the call needs no task, and its result no way from thread to thread.
         if let Some(world) = shared.try_take() {
-            let value = shared.work_on(&world.0, call);
+            let value = shared.work_on(&world.0, call, hold);
             drop(world);
             shared.leave();
             return value;
@@ -183,6 +193,11 @@ impl<S: 'static> Threads<S> {
                 return value;
             }
         }
+    }
+
+    /// Returns when the requests that were [held](Self::call_holding) have left, whichever thread has the client.
+    pub fn flush(&self) {
+        self.call(|_| async {});
     }
 
     /// Works, or waits while another thread does, until `is_done` or until the time is over. Whatever makes it done has to
@@ -266,7 +281,12 @@ impl<S: 'static> Shared<S> {
     }
 
     /// Works until a call of this thread's is done.
-    fn work_on<F: Future>(&self, world: &World<S>, call: impl FnOnce(Rc<S>) -> F) -> F::Output {
+    fn work_on<F: Future>(
+        &self,
+        world: &World<S>,
+        call: impl FnOnce(Rc<S>) -> F,
+        hold: &dyn Fn() -> bool,
+    ) -> F::Output {
         let _guard = AbortOnPanic;
         let env: &ClientEnv = world.client.env();
         // What was handed in before begins before.
@@ -275,12 +295,17 @@ impl<S: 'static> Shared<S> {
             env.progress();
         }
         let (mut call, mut value) = (pin!(call(world.state.clone())), None);
-        self.drive(world, &mut |context| call.as_mut().poll(context).map(|done| value = Some(done)));
+        self.drive(world, &mut |context| call.as_mut().poll(context).map(|done| value = Some(done)), hold);
         value.expect("the call is done")
     }
 
     /// Polls a call until it is done. It is not generic over the call, or each call would compile the client's event loop again.
-    fn drive(&self, world: &World<S>, poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>) {
+    fn drive(
+        &self,
+        world: &World<S>,
+        poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>,
+        hold: &dyn Fn() -> bool,
+    ) {
         let (env, mut polls) = (world.client.env(), 0u64);
         env.block_on(poll_fn(|context| {
             polls += 1;
@@ -288,7 +313,7 @@ impl<S: 'static> Shared<S> {
             self.begin_calls(world);
             poll(context)
         }));
-        if polls == 1 {
+        if polls == 1 && !(world.client.caller().endpoint().is_gathering() && hold()) {
             // A call that has only sent something off: that leaves now.
             env.progress();
         }
