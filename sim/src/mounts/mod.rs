@@ -12,6 +12,7 @@ use serde::Serialize;
 
 pub mod accounting;
 mod actor;
+pub mod counting;
 pub mod filling;
 pub mod history;
 mod model;

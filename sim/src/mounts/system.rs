@@ -130,7 +130,11 @@ pub(super) fn mount(files: Files, write_back: bool) -> Mount<SimEnv> {
 impl System {
     /// An engine for each of these numbers of cores.
     pub(super) fn new(seed: u64, cores: &[u32], copies: u8) -> Self {
-        let sim = Simulation::new(seed, Config::default());
+        Self::within(Simulation::new(seed, Config::default()), cores, copies)
+    }
+
+    /// The same in an empty world of the caller's choice.
+    pub(super) fn within(sim: Simulation, cores: &[u32], copies: u8) -> Self {
         let engines: Vec<Node> = cores.iter().map(|cores| sim.add_node(*cores)).collect();
         engines.iter().for_each(Node::trust);
         let owner = Rc::new(Engines { nodes: engines.clone(), copies, started: Cell::new(0) });
@@ -153,13 +157,17 @@ impl System {
         Door(self.engines.iter().take(3).map(|engine| vec![engine.address(0)]).collect())
     }
 
+    pub(super) fn await_start(&self) -> Result<(), Stopped> {
+        self.sim.run_until(START_MAX, || self.owner.started.get() == self.cores.iter().sum::<u32>())
+    }
+
     /// Makes a pool of so many bytes with a file system, and has `prepare` fill that.
     pub(super) fn format(
         &self,
         bytes: u64,
         prepare: impl AsyncFnOnce(&Files) -> Result<(), FsError> + 'static,
     ) -> Result<(), Stopped> {
-        self.sim.run_until(START_MAX, || self.owner.started.get() == self.cores.iter().sum::<u32>())?;
+        self.await_start()?;
         let door = self.door();
         self.sim.block_on(&self.sim.add_node(1), async move |env| {
             let (service, label) = (door.service(&env), |text: &str| text.parse().ok());

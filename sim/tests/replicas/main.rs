@@ -1,6 +1,7 @@
 //! Engines are lost. Their vpools are served by other replicas, and go back to them when they return.
 
 mod admin;
+mod call_costs;
 mod clocks;
 mod distance;
 mod drains;
