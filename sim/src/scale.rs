@@ -7,16 +7,16 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::{
     access::{Capabilities, Identity},
-    client::{Caller, ClientConfig, OpenOptions, PoolSpec, Service as Services},
+    client::{Caller, ClientConfig, ContainerHandle, OpenOptions, PoolSpec, Service as Services},
     pool_map::{TargetId, TargetState},
     rpc::{
         control::{ContainerProperties, Name, decode, encode},
-        engine::{Join, Present, Told, procedure},
+        engine::{Asked, Join, Present, Told, procedure},
         hosting::HostOrder,
         long, module,
         redundancy::Redundancy,
         sizes::PoolSize,
-        target::{Answer, Held, Order, Space},
+        target::{Advice, Answer, Held, Order, Question, Space},
     },
 };
 use daos_dsm_base::engines::Engines;
@@ -38,6 +38,8 @@ const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 const SHARE_BYTES: u64 = 32 << 20;
 /// Vpools of each engine in a pool with copies: the default for one target.
 const VPOOLS: u8 = 4;
+/// So many vpools make a handle wide.
+const MANY: usize = 65;
 /// For how long heartbeats are counted.
 const WATCHED: Duration = Duration::from_secs(4);
 
@@ -67,21 +69,30 @@ pub struct Costs {
     pub connect: Cost,
     /// To open a container.
     pub open: Cost,
-    /// To close it.
+    /// For one vpool to ask for the handle.
+    pub first_use: Cost,
+    /// To close it then.
     pub close: Cost,
+    /// For 65 vpools to ask for another handle, which all vpools get then.
+    pub wide_use: Cost,
+    /// To close that one.
+    pub wide_close: Cost,
     /// From the death of an engine until all others know of it; with copies, until others serve its vpools.
     pub loss: Cost,
 }
 
 impl Costs {
     /// Each with its name.
-    pub fn named(&self) -> [(&'static str, Cost); 6] {
+    pub fn named(&self) -> [(&'static str, Cost); 9] {
         [
             ("heartbeats of a second", self.heartbeats),
             ("make a pool", self.create),
             ("connect", self.connect),
             ("open a container", self.open),
+            ("use one vpool", self.first_use),
             ("close it", self.close),
+            ("use 65 vpools", self.wide_use),
+            ("close it then", self.wide_close),
             ("lose an engine", self.loss),
         ]
     }
@@ -97,6 +108,8 @@ struct Hollow {
 /// What a hollow engine was told.
 #[derive(Default)]
 struct Heard {
+    /// Its incarnation.
+    life: Cell<Uuid>,
     /// The newest version of the map.
     map_version: Cell<u32>,
     /// How many primaries it has begun to serve.
@@ -185,6 +198,7 @@ async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, heard
         targets: vec![vec![own]],
         copies: 0,
     };
+    heard.life.set(join.life);
     let body =
         encode(&Present { join, epoch_us: 0, revoked_us: 0, unreached: Vec::new(), may_hold_data: false });
     let opcode = Opcode::new(module::ENGINE, procedure::JOIN);
@@ -290,7 +304,7 @@ impl System {
     /// What something costs, without the heartbeats of that time.
     fn measure(&self, work: impl FnOnce() -> Result<(), Stopped>) -> Result<Cost, Stopped> {
         let (before, begun) = (self.sim.messages(), self.sim.elapsed());
-        let leader = self.nodes[..REPLICAS].iter().max_by_key(|node| node.messages()).expect("one leads");
+        let leader = self.leader();
         let (leader_before, heartbeats) = (leader.messages(), self.heartbeats());
         work()?;
         let (after, took) = (self.sim.messages(), self.sim.elapsed() - begun);
@@ -315,6 +329,33 @@ impl System {
             Ok(())
         })?;
         Ok((cost, result.expect("the call has ended")))
+    }
+
+    /// What it costs that so many vpools of hollow engines ask for a handle, and to close it then.
+    fn measure_use(&self, handle: ContainerHandle<SimEnv>, vpools: usize) -> Result<(Cost, Cost), Stopped> {
+        let map = handle.pool().map();
+        let hollow = map.targets().iter().map(|target| target.id).filter(|id| id.rank as usize >= REPLICAS);
+        let leader = vec![vec![self.leader().address(0)]];
+        let used = self.measure(|| {
+            for vpool in hollow.take(vpools) {
+                let (rank, leader) = (vpool.rank, leader.clone());
+                let question = Question::HandleFor { handle: handle.handle(), vpool };
+                let asked = Asked { rank, life: self.known[rank as usize - REPLICAS].life.get(), question };
+                self.sim.block_on(&self.nodes[rank as usize], async move |env| {
+                    let engines = Engines::new(&Endpoint::of(&env).expect("it has joined"), leader);
+                    engines.ask_leader::<_, Advice>(procedure::QUESTION, &asked).await.expect("it is open");
+                })?;
+            }
+            // The leader installs a wide handle in the background.
+            if vpools < MANY { Ok(()) } else { self.sim.run_for(Duration::from_millis(5)) }
+        })?;
+        let (close, closed) = self.measure_call(async move { handle.close().await })?;
+        closed.expect("it is closed");
+        Ok((used, close))
+    }
+
+    fn leader(&self) -> &Node {
+        self.nodes[..REPLICAS].iter().max_by_key(|node| node.messages()).expect("one leads")
     }
 }
 
@@ -350,12 +391,16 @@ pub fn measure_with_copies(engines: usize, rd_fac: u8) -> Result<Costs, Stopped>
     let made = system.sim.block_on(&system.client, |_| async move {
         used.container_create("box".parse().ok(), ContainerProperties::default(), None).await
     })?;
-    let (container, used) = (Name::Uuid(made.expect("a container")), pool.clone());
-    let (open, handle) =
-        system.measure_call(async move { used.container_open(container, OpenOptions::WRITE).await })?;
-    let handle = handle.expect("it is open");
-    let (close, closed) = system.measure_call(async move { handle.close().await })?;
-    closed.expect("it is closed");
+    let container = made.expect("a container");
+    let measure_open = || {
+        let used = pool.clone();
+        let open = async move { used.container_open(Name::Uuid(container), OpenOptions::WRITE).await };
+        system.measure_call(open).map(|(cost, handle)| (cost, handle.expect("it is open")))
+    };
+    let (open, handle) = measure_open()?;
+    let (first_use, close) = system.measure_use(handle, 1)?;
+    let (_, handle) = measure_open()?;
+    let (wide_use, wide_close) = system.measure_use(handle, MANY)?;
     let lost = engines as u32 - 1;
     system.nodes[lost as usize].kill(Loss::Power);
     let loss = system.measure(|| {
@@ -373,5 +418,16 @@ pub fn measure_with_copies(engines: usize, rd_fac: u8) -> Result<Costs, Stopped>
     let state = map.expect("a map").target(TargetId { rank: lost, index: 0 }).map(|target| target.state);
     let expected = if rd_fac == 0 { TargetState::Down } else { TargetState::UpIn };
     assert_eq!(state, Some(expected), "the map says who is gone, and what others serve");
-    Ok(Costs { engines, heartbeats: system.idle, create, connect, open, close, loss })
+    Ok(Costs {
+        engines,
+        heartbeats: system.idle,
+        create,
+        connect,
+        open,
+        first_use,
+        close,
+        wide_use,
+        wide_close,
+        loss,
+    })
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! refusal.rs      errors as services answer them
+//! recent.rs       handles and transactions that have ended not long ago
 //! reserved.rs     containers that no client may reach
 //! engines/        calls to other engines and to the leader
 //! leader.rs       what the parity tier asks of the leader
@@ -13,8 +14,10 @@
 #![forbid(unsafe_code)]
 
 pub mod engines;
+pub mod handle_canaries;
 pub mod leader;
 pub mod quota_canaries;
+pub mod recent;
 pub mod refusal;
 pub mod replication;
 pub mod reserved;

@@ -224,7 +224,7 @@ pub fn lease_waited(lease: Duration) -> Duration {
     lease + lease / 10
 }
 
-/// The reply to [`procedure::JOIN`]. Without a length it has the bytes of its [`Joined`], so nothing may follow it in a body.
+/// The reply to [`procedure::JOIN`]. Without its optional fields it has the bytes of its [`Joined`], so nothing may follow it in a body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// What engines of feature level 1 understand.
@@ -232,8 +232,24 @@ pub struct Grant {
     /// The length of the lease, if the system's `engine_timeout` is set. That takes feature level 2.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "unless_ended")]
     pub lease_seconds: Option<u64>,
+    /// The feature level at which the system works, from 3 on. It can only follow a length.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "unless_ended")]
+    pub feature_level: Option<u32>,
 }
 
-fn unless_ended<'de, D: serde::Deserializer<'de>>(rest: D) -> Result<Option<u64>, D::Error> {
+impl Grant {
+    /// The grant in the form that all engines of a system at this feature level can read.
+    pub fn new(joined: Joined, lease_seconds: Option<u64>, feature_level: u32) -> Self {
+        let feature_level = (feature_level >= 3).then_some(feature_level);
+        let lease_seconds = lease_seconds.or(feature_level.map(|_| LEASE.as_secs()));
+        Self { joined, lease_seconds, feature_level }
+    }
+}
+
+fn unless_ended<'de, D, T>(rest: D) -> Result<Option<T>, D::Error>
+where
+    D: serde::Deserializer<'de>,
+    T: Deserialize<'de>,
+{
     Ok(Option::deserialize(rest).unwrap_or_default())
 }

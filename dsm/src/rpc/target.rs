@@ -23,7 +23,10 @@ use super::{
     sizes::TargetCache,
     top::Busiest,
 };
-use crate::{access::Capabilities, pool_map::PoolMapChanges};
+use crate::{
+    access::Capabilities,
+    pool_map::{PoolMapChanges, TargetId},
+};
 
 /// How far changes keep from the ends of a tick, because the engine's clock was set over a long round trip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -376,6 +379,29 @@ pub enum Order {
         /// The pool.
         pool: Uuid,
     },
+    /// Know the feature level at which the system works; 0 if it is below 3. This order never leaves its engine.
+    FeatureLevel(u32),
+    /// [`Order::HandleRevoke`], which also tells which earlier closes are complete. From feature level 3 on.
+    HandleClose {
+        /// The handle.
+        handle: Uuid,
+        /// The number of its close.
+        close: CloseNumber,
+    },
+    /// Tell the revoked handles whose closes are not known to be complete. The answer is [`Answer::Revoked`] or
+    /// [`Answer::TooMany`]. From feature level 3 on.
+    UnfinishedCloses,
+}
+
+/// The place of a close among those of one pool under one leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloseNumber {
+    /// A random name of that pool and leader. Numbers of different series say nothing about each other.
+    pub series: u64,
+    /// The number of this close.
+    pub number: u64,
+    /// All closes with lower numbers are stored, so no later leader has to finish them.
+    pub oldest: u64,
 }
 
 /// What a transaction does that finds one of its keys held.
@@ -460,6 +486,8 @@ pub enum Answer {
     Top(Option<Busiest>),
     /// Bytes that are free, and that only changes with a credit may take.
     Margin(u64),
+    /// The list does not fit into a message.
+    TooMany,
 }
 
 /// What a target asks the services.
@@ -556,6 +584,13 @@ pub enum Question {
         draw: Draw,
         /// It has found no other room, so a credit whose holder still gathers is recalled.
         insists: bool,
+    },
+    /// [`Question::Handle`] with the asker's name, so that only askers have to hear of the close. From feature level 3 on.
+    HandleFor {
+        /// The handle.
+        handle: Uuid,
+        /// The vpool that will keep it, as the pool map names it.
+        vpool: TargetId,
     },
 }
 

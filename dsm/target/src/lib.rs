@@ -15,8 +15,8 @@
 //! # Invariants
 //!
 //! * The target knows no service. It does what [orders](daos_dsm::rpc::target::Order) say, and asks by [questions](daos_dsm::rpc::target::Question).
-//! * A handle is here only because the services told so: by an order when it was opened, or because this target asked
-//!   (after a restart). What a client says about a handle is never believed.
+//! * A handle is here only because the services told so: by an order, or because this target asked on first use.
+//!   What a client says about a handle is never believed.
 //! * Once a handle is revoked nothing is written through it any more. Work that waited in between looks again
 //!   ([`Handle::check_open`]), and an answer of the service that was under way does not bring it back.
 
@@ -58,7 +58,6 @@ mod hooks;
 mod hosting;
 mod object;
 mod orders;
-mod recent;
 mod shared;
 mod space;
 mod transaction;
@@ -142,7 +141,7 @@ impl<E: Env> Target<E> {
         Rc::new_cyclic(|this| {
             let lease = Lease::new(env);
             let pools = VpoolTable::new(env, shared);
-            let handles = HandleTable::new(env, &pools);
+            let handles = HandleTable::new(env, shared, &pools);
             let hosted = guest.as_ref().map(|guest| guest.vpool);
             let siblings = Siblings::new(env, shared, &pools, hosted, xstreams);
             let scrubber = Scrubber::new(env, shared, &pools);

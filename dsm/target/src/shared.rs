@@ -2,9 +2,13 @@
 
 use std::{cell::RefCell, pin::Pin, rc::Rc, time::Duration};
 
-use daos_dsm::rpc::target::{Advice, HandleInfo, Question};
+use daos_dsm::{
+    pool_map::TargetId,
+    rpc::target::{Advice, HandleInfo, Question},
+};
 use daos_dsm_base::{
-    engines::Engines, refusal::Refusal, user_places::UserPlaces, wait_canaries::UNLIMITED_WAITS,
+    engines::Engines, handle_canaries::FORGOTTEN_REVOCATION, recent::KNOWN_MAX, refusal::Refusal,
+    user_places::UserPlaces, wait_canaries::UNLIMITED_WAITS,
 };
 use daos_types::Epoch;
 use daos_vos::{MediaKind, PageCache};
@@ -74,6 +78,10 @@ pub(super) struct Shared<E: Env> {
     pub links: RefCell<Option<Rc<Engines<E>>>>,
     /// The system is known to work at feature level 2: only then the leader asks for marks.
     pub has_level_2: std::cell::Cell<bool>,
+    /// The system's feature level, as the last grant of a lease has told it; 0 below level 3.
+    pub feature_level: std::cell::Cell<u32>,
+    /// How many handles its targets have revoked.
+    pub revocations: std::cell::Cell<usize>,
     pub orders: OrderCounts,
     pub use_module: Rc<UseModule<E>>,
     pub open_files: OpenFileLimits,
@@ -104,6 +112,8 @@ impl<E: Env> Shared<E> {
             scrubbing: Semaphore::new(1),
             links: RefCell::default(),
             has_level_2: false.into(),
+            feature_level: 0.into(),
+            revocations: 0.into(),
             orders: OrderCounts::new(&metrics),
             use_module: env.locals().get().ok_or_else(missing)?,
             open_files,
@@ -166,9 +176,23 @@ impl<E: Env> Shared<E> {
         });
     }
 
-    /// Asks what is known of a handle that a client uses, and keeps it.
-    pub async fn handle_asked(&self, handle: Uuid) -> Result<HandleInfo, Refusal> {
-        match self.ask(Question::Handle(handle)).await? {
+    /// Whether the services are known to understand the questions of feature level 3. Those of a lone engine do.
+    pub fn has_level_3(&self) -> bool {
+        self.feature_level.get() >= 3 || self.links.borrow().is_none()
+    }
+
+    /// Asks what `vpool` has to know of a handle that a client uses. The caller installs it in the same step.
+    pub async fn handle_asked(&self, handle: Uuid, vpool: TargetId) -> Result<HandleInfo, Refusal> {
+        let question =
+            if self.has_level_3() { Question::HandleFor { handle, vpool } } else { Question::Handle(handle) };
+        let before = self.revocations.get();
+        match self.ask(question).await? {
+            // The revocation of this handle may have overtaken the answer, and be forgotten already.
+            _ if self.revocations.get() - before > KNOWN_MAX
+                && !self.env.has_defect(FORGOTTEN_REVOCATION) =>
+            {
+                Err(Refusal::new(Status::TRY_AGAIN, "the answer about the handle is out of date"))
+            }
             Advice::Handle(info) => Ok(info),
             other => Err(misunderstood(&other)),
         }

@@ -8,11 +8,11 @@ use std::{
 
 use daos_dsm::{
     pool_map::{PoolMap, PoolMapChanges, Target as PoolTarget},
-    rpc::target::TransactShare,
+    rpc::target::{Question, TransactShare},
 };
-use daos_dsm_base::refusal::Refusal;
+use daos_dsm_base::{handle_canaries::STALE_DESTRUCTION, refusal::Refusal};
 use daos_vos::{Container, Error, Pool};
-use daos_xstream::{Bug, Env, rpc::Status, sync::Notify};
+use daos_xstream::{Bug, Env, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use super::{
@@ -60,7 +60,16 @@ pub(super) struct VpoolTable<E: Env> {
     /// Told when the map of a pool is another one.
     pub maps_changed: Notify,
     /// Containers that were destroyed in this life of the engine, after their pools: what comes late must not bring them back.
-    pub destroyed: RefCell<BTreeSet<(Uuid, Uuid)>>,
+    pub destroyed: RefCell<BTreeMap<(Uuid, Uuid), Destruction>>,
+}
+
+/// How far the destruction of a container has come on one target.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Destruction {
+    /// Its transactions end, or its store is being removed.
+    Begun,
+    /// Its store was gone at this time. Another container may have its UUID since.
+    Done(Time),
 }
 
 impl<E: Env> VpoolTable<E> {
@@ -207,10 +216,34 @@ impl<E: Env> VpoolTable<E> {
         }
     }
 
+    /// Forgets the destruction of a share's container, if one of the same UUID was made since.
+    ///
+    /// A participant gets no handle of the new container, so it has to ask.
+    pub async fn check_destruction(&self, share: &TransactShare) -> Result<(), Refusal> {
+        let TransactShare { pool, container, .. } = *share;
+        let destruction = || self.destroyed.borrow().get(&(pool, container)).copied();
+        let before = destruction();
+        if !matches!(before, Some(Destruction::Done(_))) || self.env.has_defect(STALE_DESTRUCTION) {
+            return Ok(());
+        }
+        match Box::pin(self.shared.ask(Question::Closed { pool, container, handles: Vec::new() })).await {
+            Err(refusal) if refusal.status == Status::NOT_FOUND => Ok(()),
+            // The sender would take another status for one about its own request.
+            Err(refusal) => Err(Refusal::new(Status::TRY_AGAIN, refusal.message)),
+            Ok(_) => {
+                // The new container may be destroyed by now, too.
+                if destruction() == before {
+                    self.destroyed.borrow_mut().remove(&(pool, container));
+                }
+                Ok(())
+            }
+        }
+    }
+
     /// The store of a container; this may be the first that the target hears of it.
     pub fn open_or_make(&self, vpool: &Pool<E>, share: &TransactShare) -> Result<Container<E>, Refusal> {
         let TransactShare { pool, container, .. } = *share;
-        if self.destroyed.borrow().contains(&(pool, container)) {
+        if self.destroyed.borrow().contains_key(&(pool, container)) {
             return Err(Refusal::new(Status::NOT_FOUND, "the container was destroyed"));
         }
         match vpool.container_open(container) {
@@ -228,7 +261,7 @@ impl<E: Env> VpoolTable<E> {
         share: &TransactShare,
         changed: Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        if self.destroyed.borrow().contains(&(share.pool, share.container)) { Ok(()) } else { changed }
+        if self.destroyed.borrow().contains_key(&(share.pool, share.container)) { Ok(()) } else { changed }
     }
 }
 

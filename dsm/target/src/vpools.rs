@@ -77,7 +77,7 @@ impl<E: Env> Target<E> {
         self.pools.unless_opening(uuid)?;
         let handles: Vec<_> = self.handles.matching(|handle| handle.pool == uuid);
         match self.pools.check_mapped(uuid) {
-            Ok(()) => handles.into_iter().for_each(|handle| self.handles.revoke(handle)),
+            Ok(()) => handles.into_iter().for_each(|handle| self.handles.revoke(handle, None)),
             // A growth was lost with its leader, and is made again. The handles stay open.
             Err(_) => handles.iter().for_each(|handle| self.handles.set_aside(handle)),
         }

@@ -50,6 +50,7 @@ fn can_be_relayed(order: &Order) -> bool {
         Order::MapVersion { map, .. } => map.as_ref().is_none_or(|changes| changes.from != 0),
         Order::HandleInstall(_)
         | Order::HandleRevoke { .. }
+        | Order::HandleClose { .. }
         | Order::HistoryChanged { .. }
         | Order::InUse { .. }
         | Order::EpochNow => true,

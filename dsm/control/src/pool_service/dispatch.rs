@@ -82,7 +82,10 @@ impl<E: Env> PoolService<E> {
     /// Answers a target.
     pub async fn advise(&self, question: Question) -> Result<Advice, Refusal> {
         match question {
-            Question::Handle(handle) => Ok(Advice::Handle(self.handles.lookup(handle).await?)),
+            Question::Handle(handle) => Ok(Advice::Handle(self.handles.lookup(handle, None).await?)),
+            Question::HandleFor { handle, vpool } => {
+                Ok(Advice::Handle(self.handles.lookup(handle, Some(vpool)).await?))
+            }
             Question::Rewrite { handle, epoch } => {
                 self.epochs.rewrite(handle, epoch)?;
                 // Another leader would go on taking the epoch for flushed.

@@ -216,6 +216,7 @@ fn answer_without(order: &Order) -> Option<Answer> {
     match order {
         Order::HandleInstall(_)
         | Order::HandleRevoke { .. }
+        | Order::HandleClose { .. }
         | Order::HistoryChanged { .. }
         | Order::Allow { .. }
         | Order::Age { .. }

@@ -97,6 +97,8 @@ struct Lease {
     until: Option<Time>,
     /// Of the last grant.
     length: Duration,
+    /// Of the last grant, as the xstreams were told.
+    feature_level: Option<u32>,
     /// The engine has begun to serve, in this incarnation or an earlier one.
     serves: bool,
     time: TimeKeeper,
@@ -264,6 +266,7 @@ impl<E: Env> Links<E> {
             join,
             until: None,
             length: LEASE,
+            feature_level: None,
             serves: false,
             time: TimeKeeper::default(),
             late_grants: 0,
@@ -312,7 +315,11 @@ impl<E: Env> Links<E> {
                 Ok(Grant {
                     joined: Joined { epoch_us, held_us, revocations, has_to_stop },
                     lease_seconds,
+                    feature_level,
                 }) => {
+                    if std::mem::replace(&mut lease.feature_level, feature_level) != feature_level {
+                        own.tell(Order::FeatureLevel(feature_level.unwrap_or(0))).await?;
+                    }
                     lease.length = lease_seconds.map_or(LEASE, Duration::from_secs);
                     if has_to_stop {
                         stopping::take_order(&self.env);

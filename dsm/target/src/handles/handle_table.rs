@@ -2,8 +2,12 @@
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
-use daos_dsm::rpc::{allowances::QuotaKind, target::HandleInfo};
+use daos_dsm::rpc::{
+    allowances::QuotaKind,
+    target::{Answer, CloseNumber, HandleInfo},
+};
 use daos_dsm_base::{
+    handle_canaries::OVERTAKEN_ANSWER,
     refusal::{Refusal, reserved},
     reserved::is_reserved,
 };
@@ -12,24 +16,26 @@ use daos_vos::Error;
 use daos_xstream::{Bug, Clock, Env, PeerId, rpc::Status};
 use uuid::Uuid;
 
-use crate::{Handle, LOST, STOPPING, Target, recent::Recent, vpool_table::VpoolTable};
+use super::revocations::Revocations;
+use crate::{Handle, LOST, STOPPING, Target, shared::Shared, vpool_table::VpoolTable};
 
 /// The handles of one target.
 pub(crate) struct HandleTable<E: Env> {
     env: E,
+    shared: Rc<Shared<E>>,
     pools: Rc<VpoolTable<E>>,
     known: RefCell<BTreeMap<Uuid, Rc<Handle<E>>>>,
-    /// Handles that were closed.
-    revoked: Recent,
+    revoked: Revocations,
 }
 
 impl<E: Env> HandleTable<E> {
-    pub fn new(env: &E, pools: &Rc<VpoolTable<E>>) -> Rc<Self> {
+    pub fn new(env: &E, shared: &Rc<Shared<E>>, pools: &Rc<VpoolTable<E>>) -> Rc<Self> {
         Rc::new(Self {
             env: env.clone(),
+            shared: shared.clone(),
             pools: pools.clone(),
             known: RefCell::default(),
-            revoked: Recent::default(),
+            revoked: Revocations::default(),
         })
     }
 
@@ -42,7 +48,7 @@ impl<E: Env> HandleTable<E> {
 
     /// Whether a handle was closed, as far as that is remembered.
     pub fn is_revoked(&self, handle: Uuid) -> bool {
-        self.revoked.has(handle)
+        self.revoked.has(handle) && !self.env.has_defect(OVERTAKEN_ANSWER)
     }
 
     /// Whether the connection that has used a handle last is still there.
@@ -54,6 +60,11 @@ impl<E: Env> HandleTable<E> {
     pub fn revoked_among(&self, mut handles: Vec<Uuid>) -> Vec<Uuid> {
         handles.retain(|handle| self.is_revoked(*handle));
         handles
+    }
+
+    /// The revoked handles whose closes may be incomplete.
+    pub fn unfinished_closes(&self) -> Answer {
+        self.revoked.unfinished()
     }
 
     pub fn count(&self) -> usize {
@@ -80,12 +91,13 @@ impl<E: Env> HandleTable<E> {
     }
 
     /// Refuses a handle from now on.
-    pub fn revoke(&self, handle: Uuid) {
+    pub fn revoke(&self, handle: Uuid, close: Option<CloseNumber>) {
         if let Some(known) = self.known.borrow_mut().remove(&handle) {
             let stopping = self.pools.stopping.get();
             known.revoke(if stopping { Status::SHUTTING_DOWN } else { Status::BAD_HANDLE });
         }
-        self.revoked.note(handle);
+        self.revoked.note(handle, close);
+        self.shared.revocations.update(|count| count + 1);
     }
 
     /// Forgets a handle. It is asked for again if somebody uses it.

@@ -3,3 +3,4 @@
 pub mod handle;
 pub mod handle_table;
 pub mod once;
+mod revocations;

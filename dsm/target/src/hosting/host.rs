@@ -225,6 +225,7 @@ impl<E: Env> Host<E> {
                 }
             }
             Order::Live { life } => self.live(life),
+            Order::FeatureLevel(level) => self.shared.feature_level.set(level),
             Order::Serve => self.target.lease.serves.set(true),
             Order::Clock { ahead, until, margin } => {
                 // It is leaving. Pools that it closes are not gone.

@@ -1,13 +1,18 @@
 //! Which target of an xstream a request is for: its own, or that of a primary which it hosts.
 //!
-//! A request names a target and a handle. The handle tells the pool.
+//! A request names a target and a handle. The handle tells the pool. A target asks the services for a handle that it does not know.
+//! The requests that name it wait for one answer together.
 //!
 //! # Invariant
 //!
 //! * What the services say of a handle goes only to a primary that served when they were asked. A later one may have missed the
 //!   handle's revocation.
 
-use std::rc::Rc;
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    rc::{Rc, Weak},
+};
 
 use daos_dsm::{
     pool_map::TargetId,
@@ -25,13 +30,20 @@ use crate::{
     object::{ObjectService, Waiting},
 };
 
+/// The requests that wait for one handle, in the order of their arrival.
+type Queue<E> = RefCell<Vec<Waiting<E>>>;
+/// By target and handle. The task that asks owns the queue.
+type Queues<E> = RefCell<BTreeMap<(TargetId, Uuid), Weak<Queue<E>>>>;
+
 /// The module of object I/O of one xstream.
+#[derive(Clone)]
 pub(crate) struct Router<E: Env> {
     host: Rc<Host<E>>,
     /// That of the host's target for pools without a table.
     own: ObjectService<E>,
     /// There are other engines.
     has_links: bool,
+    queues: Rc<Queues<E>>,
 }
 
 impl<E: Env> Service<E> for Router<E> {
@@ -85,7 +97,12 @@ impl<E: Env> Router<E> {
     /// To be called when the host has its links, if it gets any.
     pub fn new(host: &Rc<Host<E>>) -> Self {
         let own = ObjectService { env: host.env.clone(), target: host.target.clone() };
-        Self { host: host.clone(), own, has_links: host.shared.links.borrow().is_some() }
+        Self {
+            host: host.clone(),
+            own,
+            has_links: host.shared.links.borrow().is_some(),
+            queues: Rc::default(),
+        }
     }
 
     /// Why the target of this name is not served here.
@@ -152,31 +169,32 @@ impl<E: Env> Router<E> {
         ObjectService { env: self.own.env.clone(), target }.admit(handle, procedure, body, responder);
     }
 
-    /// A handle that no target of this name knows: after a restart, or a move, the service may know it.
+    /// Has a request wait for a handle that no target of this name knows.
     fn ask_for(&self, id: TargetId, handle: Uuid, waiting: Waiting<E>) {
-        let router = Self::new(&self.host);
+        if let Some(queue) = self.queues.borrow().get(&(id, handle)).and_then(Weak::upgrade) {
+            return queue.borrow_mut().push(waiting);
+        }
+        let (router, queue) = (self.clone(), Rc::new(RefCell::new(vec![waiting])));
+        self.queues.borrow_mut().insert((id, handle), Rc::downgrade(&queue));
         self.own.env.scheduler().spawn(Class::Service, "ask for a handle", async move {
-            let Waiting { procedure, body, responder } = waiting;
-            match router.learn(id, handle, &responder).await {
-                Ok((target, known)) => {
-                    known.user.set(responder.is_wanted().then(|| responder.peer()));
-                    router.serve_at(target, &known, procedure, &body, responder);
+            let learnt = router.learn(id, handle).await;
+            router.queues.borrow_mut().remove(&(id, handle));
+            for Waiting { procedure, body, responder } in queue.take() {
+                match check_awaited(&router.own.env, &responder).and_then(|()| learnt.clone()) {
+                    Ok((target, known)) => {
+                        known.user.set(Some(responder.peer()));
+                        router.serve_at(target, &known, procedure, &body, responder);
+                    }
+                    Err(refusal) => responder.fail(refusal.status, &refusal.message),
                 }
-                Err(refusal) => responder.fail(refusal.status, &refusal.message),
             }
         });
     }
 
-    async fn learn(
-        &self,
-        id: TargetId,
-        handle: Uuid,
-        responder: &Responder<E>,
-    ) -> Result<(Rc<Target<E>>, Rc<Handle<E>>), Refusal> {
+    async fn learn(&self, id: TargetId, handle: Uuid) -> Result<(Rc<Target<E>>, Rc<Handle<E>>), Refusal> {
         let (own, mut serving) = (&self.own.target, self.host.hosting.guests());
         serving.retain(|guest| guest.id == id && guest.takes_requests());
-        let info = self.host.shared.handle_asked(handle).await?;
-        check_awaited(&self.own.env, responder)?;
+        let info = self.host.shared.handle_asked(handle, id).await?;
         let is_of_pool =
             |target: &Rc<Target<E>>| target.guest.iter().any(|guest| guest.vpool.pool == info.pool);
         let target = match info.has_table {

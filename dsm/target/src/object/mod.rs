@@ -274,7 +274,7 @@ impl<E: Env> ObjectService<E> {
 
     /// A handle that a request names and this target does not know: asked for, and kept. Refused once nobody waits for it.
     async fn handle_wanted(&self, handle: Uuid, responder: &Responder<E>) -> Result<Rc<Handle<E>>, Refusal> {
-        let info = self.target.shared.handle_asked(handle).await?;
+        let info = self.target.shared.handle_asked(handle, self.target.id).await?;
         check_awaited(&self.env, responder)?;
         self.target.install(&info)
     }

@@ -8,10 +8,10 @@ use daos_dsm_base::{
 };
 use daos_types::{Cookie, EpochRange};
 use daos_vos::Error;
-use daos_xstream::{Env, rpc::Status};
+use daos_xstream::{Clock, Env, rpc::Status};
 use uuid::Uuid;
 
-use crate::Target;
+use crate::{Target, vpool_table::Destruction};
 
 /// How long transactions may take to end whose container is to be destroyed. They end at once, unless media have failed.
 const QUIESCE_MAX: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ impl<E: Env> Target<E> {
 
     /// Marks a container as destroyed, and waits for the transactions that were decided until now.
     pub(super) async fn quiesce(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
-        self.pools.destroyed.borrow_mut().insert((pool, container));
+        self.pools.destroyed.borrow_mut().insert((pool, container), Destruction::Begun);
         self.uses.container_destroyed(pool, container);
         let text = "a transaction of the container does not end";
         match self.await_decided(pool, self.shared.epoch_now()?, (QUIESCE_MAX, text)).await {
@@ -64,13 +64,16 @@ impl<E: Env> Target<E> {
         }
         let handles =
             self.handles.matching(|handle| handle.pool == pool && handle.container_uuid == container);
-        handles.into_iter().for_each(|handle| self.handles.revoke(handle));
+        handles.into_iter().for_each(|handle| self.handles.revoke(handle, None));
         self.allowances.forget(|of| of == (pool, container));
         let vpool = self.pools.vpool(pool)?;
         let sealed = vpool.container_destroy(container).await?;
         let _ = vpool.persisted(sealed).await?;
         // What was decided before may have left notes meanwhile.
         self.uses.container_destroyed(pool, container);
+        if let Some(destruction) = self.pools.destroyed.borrow_mut().get_mut(&(pool, container)) {
+            *destruction = Destruction::Done(self.env.clock().now());
+        }
         Ok(())
     }
 }

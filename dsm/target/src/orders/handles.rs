@@ -1,6 +1,6 @@
 //! Orders about container handles.
 
-use daos_dsm::rpc::target::HandleInfo;
+use daos_dsm::rpc::target::{CloseNumber, HandleInfo};
 use daos_dsm_base::refusal::Refusal;
 use daos_types::Epoch;
 use daos_xstream::Env;
@@ -10,8 +10,8 @@ use crate::Target;
 
 impl<E: Env> Target<E> {
     /// Refuses a handle from now on, and ends its uses of objects.
-    pub(super) fn revoke(&self, handle: Uuid) {
-        self.handles.revoke(handle);
+    pub(super) fn revoke(&self, handle: Uuid, close: Option<CloseNumber>) {
+        self.handles.revoke(handle, close);
         self.uses.handle_revoked(handle);
     }
 

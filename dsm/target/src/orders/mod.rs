@@ -118,7 +118,9 @@ impl<E: Env> Target<E> {
             Order::HandleInstall(info) => drop(self.install(&info)?),
             Order::InUse { handle } => return Ok(Answer::InUse(self.handles.is_in_use(handle))),
             Order::Revoked { handles } => return Ok(Answer::Revoked(self.handles.revoked_among(handles))),
-            Order::HandleRevoke { handle } => self.revoke(handle),
+            Order::HandleRevoke { handle } => self.revoke(handle, None),
+            Order::HandleClose { handle, close } => self.revoke(handle, Some(close)),
+            Order::UnfinishedCloses => return Ok(self.handles.unfinished_closes()),
             Order::Flush { handle, epoch } => self.flush_handle(&handle, epoch).await?,
 
             Order::Prepare { share, handle } => return self.prepare(&share, handle).await,
@@ -142,6 +144,7 @@ impl<E: Env> Target<E> {
             | Order::Disk
             | Order::Top
             | Order::Live { .. }
+            | Order::FeatureLevel(_)
             | Order::Serve
             | Order::Clock { .. }
             | Order::Report => {

@@ -47,6 +47,7 @@ impl<E: Env> Target<E> {
 
     /// Commits a part that comes with its order.
     pub(super) async fn carry(&self, share: &TransactShare, epoch: Epoch) -> Result<(), Refusal> {
+        self.pools.check_destruction(share).await?;
         self.pools.transactions(share.pool)?.run(self.executor.carry(share, epoch)).await
     }
 }

@@ -364,6 +364,7 @@ impl<E: Env> Executor<E> {
         }
         let since = self.shared.epoch_now()?;
         own.holds.begin(share.transaction, (share.container, since));
+        self.pools.check_destruction(share).await?;
         let vpool = self.pools.vpool(share.pool)?;
         let container = vpool.paged(|| self.pools.open_or_make(&vpool, share)).await?;
         self.see_empty(&container, &parts).await?;

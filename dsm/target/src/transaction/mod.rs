@@ -27,7 +27,9 @@ use daos_xstream::{Either, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use self::{holds::Holds, participant::Promised, watches::Watches};
-use super::{object::Scans, recent::Recent, transaction::under_way::UnderWay};
+use daos_dsm_base::recent::Recent;
+
+use super::{object::Scans, transaction::under_way::UnderWay};
 
 pub mod coordinator;
 pub mod decisions;

@@ -1,6 +1,7 @@
 //! The table of a pool: how its replicas spread, how terms follow each other, and what that costs.
 
 mod changes;
+mod handles;
 mod joins;
 mod leaders;
 mod levels;

@@ -36,6 +36,10 @@ fn a_handle_is_opened_and_revoked_everywhere_also_when_a_relay_dies() {
 fn the_messages_of_the_leader_do_not_grow_with_the_system() {
     for rd_fac in [0, 1] {
         let costs = daos_sim::scale::measure_with_copies(150, rd_fac).expect("it is measured");
-        assert!(costs.open.leader_messages <= 200 && costs.loss.leader_messages <= 200, "{costs:?}");
+        let narrow = [costs.open, costs.first_use, costs.close];
+        assert!(narrow.iter().all(|cost| cost.messages <= 30), "{costs:?}");
+        assert!(costs.wide_close.messages >= 300, "{costs:?}");
+        let relayed = [costs.wide_close, costs.loss];
+        assert!(relayed.iter().all(|cost| cost.leader_messages <= 200), "{costs:?}");
     }
 }

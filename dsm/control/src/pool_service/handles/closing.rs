@@ -11,9 +11,9 @@ use daos_dsm::{
         target::{HandleInfo, Order},
     },
 };
-use daos_dsm_base::refusal::Refusal;
+use daos_dsm_base::{handle_canaries::FORGOTTEN_CLOSE, refusal::Refusal};
 use daos_types::{Epoch, EpochRange};
-use daos_xstream::{Bug, Env, rpc::Status};
+use daos_xstream::{Bug, Env, Rng, rpc::Status};
 use uuid::Uuid;
 
 use super::Handles;
@@ -102,7 +102,7 @@ impl<E: Env> Handles<E> {
             open.revoked = true;
         }
         if !self.env.planted(Bug::SkippedRevocation) {
-            pool.targets().tell(Order::HandleRevoke { handle }).await?;
+            self.holders(pool, handle).await.tell(self.revocation(pool, handle)?).await?;
         }
         let is_timed = info.kind == ContainerKind::Timed;
         let HandleInfo { container, cookie, .. } = info;
@@ -114,16 +114,33 @@ impl<E: Env> Handles<E> {
                 pool.committed.notify_all();
                 // The engine may be back by now.
                 self.lost.notify_one();
-                return pool.rdb.settled().await;
+                pool.rdb.settled().await?;
+                pool.closes.borrow_mut().finish(handle);
+                return Ok(());
             }
         }
         let removal = self.commands.apply(pool, &Command::Close { container, handle })?;
+        pool.askers.forget(handle);
+        self.closed.note(handle);
         pool.rdb.settled().await?;
+        pool.closes.borrow_mut().finish(handle);
         if let Some(removal) = removal {
             pool.tables.borrow_mut().removal_settled(removal);
         }
         pool.committed.notify_all();
         Ok(())
+    }
+
+    /// The order that has targets refuse a handle.
+    fn revocation(&self, pool: &PoolState<E>, handle: Uuid) -> Result<Order, Refusal> {
+        if !self.leadership.has_feature_level(3)? {
+            return Ok(Order::HandleRevoke { handle });
+        }
+        let mut close = pool.closes.borrow_mut().begin(handle, || self.env.rng().next_u64());
+        if self.env.has_defect(FORGOTTEN_CLOSE) {
+            close.oldest = close.number;
+        }
+        Ok(Order::HandleClose { handle, close })
     }
 
     pub async fn discard_everywhere(
@@ -179,7 +196,7 @@ impl<E: Env> Handles<E> {
         Ok(HandlesClosed { handles })
     }
 
-    /// Those of `handles` that a container does not have open.
+    /// Those of `handles` that a container does not have open. Without handles it tells whether the container can still be opened.
     pub async fn closed_among(
         &self,
         pool: Uuid,
@@ -191,8 +208,11 @@ impl<E: Env> Handles<E> {
             return Err(Status::TRY_AGAIN.into());
         }
         let pool = self.pools.served().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
-        let sorted = (pool.tables.borrow_mut().container(container))
-            .map(|state| handles.retain(|handle| !state.handles.contains_key(handle)));
+        let sorted = match handles.is_empty() && pool.tables.borrow().destroying.contains_key(&container) {
+            true => Err(Refusal::new(Status::NOT_FOUND, "the container is being destroyed")),
+            false => (pool.tables.borrow_mut().container(container))
+                .map(|state| handles.retain(|handle| !state.handles.contains_key(handle))),
+        };
         // One that was just closed may be open under the next leader.
         pool.rdb.settled().await?;
         sorted.map(|()| handles)

@@ -10,7 +10,7 @@ use daos_dsm::{
     alias::alias_of,
     rpc::target::{Answer, Order},
 };
-use daos_dsm_base::refusal::Refusal;
+use daos_dsm_base::{handle_canaries::UNASKED_CHILDREN, refusal::Refusal};
 use daos_xstream::{Bug, Clock, Env, Spawn, Time, race};
 use uuid::Uuid;
 
@@ -41,8 +41,15 @@ impl<E: Env> Handles<E> {
     /// Has the sweep finish what a former leader began: handles that these targets refuse already. Their users have been told so,
     /// and close them no more.
     pub async fn take_up_closes(&self, pool: &PoolState<E>, targets: &Targets<E>) -> Result<(), Refusal> {
-        let handles: Vec<Uuid> = pool.tables.borrow().container_of.keys().copied().collect();
-        for answer in targets.ask(Order::Revoked { handles }).await? {
+        let mut answers = match self.leadership.has_feature_level(3)? {
+            true => targets.ask(Order::UnfinishedCloses).await?,
+            false => vec![Answer::TooMany],
+        };
+        if answers.iter().any(|answer| matches!(answer, Answer::TooMany)) {
+            let handles: Vec<Uuid> = pool.tables.borrow().container_of.keys().copied().collect();
+            answers = targets.ask(Order::Revoked { handles }).await?;
+        }
+        for answer in answers {
             let Answer::Revoked(revoked) = answer else { continue };
             let mut tables = pool.tables.borrow_mut();
             revoked.iter().for_each(|handle| tables.close_begins(*handle));
@@ -113,7 +120,28 @@ impl<E: Env> Handles<E> {
         if self.env.planted(Bug::ForgottenReader) {
             return false;
         }
-        let (targets, order) = (pool.targets(), Order::InUse { handle });
+        // Targets know no pool handle. It is in use while one of its container handles is, whose eviction may come second.
+        let mut handles = Vec::from_iter(pool.tables.borrow().opened_with(handle));
+        if self.env.has_defect(UNASKED_CHILDREN) {
+            handles.clear();
+        }
+        if pool.tables.borrow().container_of.contains_key(&handle) {
+            handles.push(handle);
+        } else if !is_gone && pool.targets().miss_one() {
+            // Its client may be cut off with that engine.
+            return true;
+        }
+        for handle in handles {
+            if self.is_used_at_holders(pool, handle, is_gone).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The same for one container handle.
+    async fn is_used_at_holders(&self, pool: &PoolState<E>, handle: Uuid, is_gone: bool) -> bool {
+        let (targets, order) = (self.holders(pool, handle).await, Order::InUse { handle });
         let answers = match is_gone {
             true => targets.ask_those_there(order).await,
             false => targets.ask(order).await.map(|answers| answers.into_iter().map(Some).collect()),

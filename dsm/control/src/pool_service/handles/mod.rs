@@ -1,6 +1,8 @@
 //! Pool handles and container handles, from their opening to their eviction.
 //!
 //! ```text
+//! askers.rs       the vpools that have a handle
+//! closes.rs       the closes that are not stored yet
 //! closing.rs      container handles are revoked, discarded and removed
 //! connections.rs  pool handles
 //! eviction.rs     handles that nobody uses any more
@@ -12,11 +14,8 @@
 
 use std::rc::Rc;
 
-use daos_dsm::{
-    epochs::EpochState,
-    rpc::{control::ContainerKind, target::HandleInfo},
-};
-use daos_dsm_base::refusal::Refusal;
+use daos_dsm::{epochs::EpochState, rpc::control::ContainerKind};
+use daos_dsm_base::{recent::Recent, refusal::Refusal};
 use daos_types::Epoch;
 use daos_xstream::{
     Clock, Env, PeerId,
@@ -30,6 +29,8 @@ use super::{
     time_of_day::TimeOfDay,
 };
 
+mod askers;
+mod closes;
 mod closing;
 mod connections;
 mod eviction;
@@ -38,6 +39,8 @@ mod open_modes;
 mod opening;
 mod read_only;
 
+pub use askers::Askers;
+pub use closes::Closes;
 pub use old_clients::WAITED_FOR;
 
 /// Opens, closes and evicts handles.
@@ -50,6 +53,8 @@ pub struct Handles<E: Env> {
     commands: Rc<Commands<E>>,
     /// Told when a handle has lost its user, or could not be closed.
     lost: Notify,
+    /// Container handles that were closed. A late repetition of their open must not bring them back.
+    closed: Recent,
 }
 
 impl<E: Env> Handles<E> {
@@ -69,22 +74,8 @@ impl<E: Env> Handles<E> {
             admission: admission.clone(),
             commands: commands.clone(),
             lost: Notify::new(),
+            closed: Recent::default(),
         })
-    }
-
-    /// What the service knows of a handle: for targets that have restarted. Nothing is written through a handle, or at an
-    /// epoch that it holds, before that is settled: else a crash could leave writes that belong to nobody.
-    pub async fn lookup(&self, handle: Uuid) -> Result<HandleInfo, Refusal> {
-        let pool = self
-            .pools
-            .pools_with(handle)
-            .find(|pool| pool.tables.borrow().container_of.contains_key(&handle));
-        let missing =
-            || self.pools.unless_broken(Refusal::new(Status::BAD_HANDLE, "the container handle is not open"));
-        let pool = pool.ok_or_else(missing)?;
-        let info = pool.tables.borrow().info(pool.uuid, handle)?;
-        pool.rdb.settled().await?;
-        Ok(info)
     }
 
     /// Refuses the UUID of a new pool handle of `pool` (or with `container` of a container handle there) that is in use

@@ -1,11 +1,11 @@
-//! Container handles are opened, and targets are told of them.
+//! Container handles are opened, and targets are told of those that they do not [ask for](super::askers).
 
 use daos_dsm::{
     access::Capabilities,
     levels::Levels,
     rpc::{
         container,
-        control::{ContainerOpen, ContainerOpened},
+        control::{ContainerKind, ContainerOpen, ContainerOpened},
         history::CONFINED,
         target::{HandleInfo, Order},
     },
@@ -79,21 +79,42 @@ impl<E: Env> Handles<E> {
             cookie: Cookie(self.env.rng().next_u64() | 2),
         };
         Self::unless_gone(&ask.responder)?;
-        self.commands.apply(&pool, &Command::Open(open))?;
+        self.add_handle(&pool, open)?;
         self.pools.used(&pool, ask.handle, &ask.responder);
         pool.rdb.settled().await?;
         self.wait_for_caches(&pool, container, ask.handle).await?;
-        let told = self.tell_handle(&pool, ask.handle).await;
-        if told.as_ref().is_err_and(|refusal| refusal.status == Status::BAD_HANDLE) {
-            // It was closed before, and this is a late repetition. Nobody would close it again.
-            self.close(&pool, ask.handle).await?;
+        if pool.askers.is_wide(ask.handle) {
+            let told = self.tell_handle(&pool, ask.handle).await;
+            if told.as_ref().is_err_and(|refusal| refusal.status == Status::BAD_HANDLE) {
+                // It was closed under an earlier leader, and this is a late repetition. Nobody would close it again.
+                self.close(&pool, ask.handle).await?;
+            }
+            told?;
         }
-        told?;
+        pool.tables.borrow().open_handle(ask.handle)?;
         let rd_fac = pool.rd_fac();
         let properties = pool.tables.borrow_mut().container(container)?.properties(rd_fac);
         let epochs = self.settled_state(&pool, container, ask.handle).await?;
         let (_, open) = pool.tables.borrow().open_handle(ask.handle)?;
         Ok((ContainerOpened { uuid: container, properties, epochs, capabilities: open.capabilities }, levels))
+    }
+
+    /// Applies an open. A new handle of a timed container begins narrow.
+    fn add_handle(&self, pool: &PoolState<E>, open: Open) -> Result<(), Refusal> {
+        let handle = open.handle;
+        if self.closed.has(handle) {
+            return Err(Refusal::new(Status::BAD_HANDLE, "the handle was closed"));
+        }
+        let is_new = !pool.tables.borrow().container_of.contains_key(&handle);
+        let may_be_narrow = is_new && self.leadership.has_feature_level(3)?;
+        self.commands.apply(pool, &Command::Open(open))?;
+        let tables = pool.tables.borrow();
+        let (info, (_, open)) = (tables.info(pool.uuid, handle)?, tables.open_handle(handle)?);
+        // A writer of a read-only copy is told as a reader. A vpool that asked after the copy's promotion would let it write.
+        if may_be_narrow && info.kind == ContainerKind::Timed && info.capabilities == open.capabilities {
+            pool.askers.begin(handle);
+        }
+        Ok(())
     }
 
     /// What the user of a pool handle may do with a container, whatever its list says.
@@ -118,6 +139,7 @@ impl<E: Env> Handles<E> {
 
     /// Tells every target this.
     pub async fn tell(&self, pool: &PoolState<E>, info: HandleInfo) -> Result<(), Refusal> {
+        assert!(!pool.askers.is_narrow(info.handle), "only askers hear of the close of a narrow handle");
         pool.targets().tell(Order::HandleInstall(info)).await
     }
 }

@@ -47,6 +47,7 @@ use super::{
     budgets::{Accounts, Charge, Tally},
     command::Mark,
     credits::Book,
+    handles::{Askers, Closes},
     pools::Index,
     quotas::{Ledger, Locks},
     surveys::Surveys,
@@ -96,6 +97,10 @@ pub struct PoolState<E: Env> {
     pub(super) locks: Locks,
     /// Its rounds about space.
     pub(super) surveys: Surveys,
+    /// The vpools that have its container handles.
+    pub(super) askers: Askers,
+    /// The closes that are not stored yet.
+    pub(super) closes: RefCell<Closes>,
 }
 
 /// What changes in a pool.
@@ -188,6 +193,8 @@ impl<E: Env> PoolState<E> {
             accounts: RefCell::default(),
             locks: Locks::default(),
             surveys: Surveys::default(),
+            askers: Askers::default(),
+            closes: RefCell::default(),
         })
     }
 

@@ -30,6 +30,13 @@ impl<E: Env> PoolState<E> {
         self.some_targets(left.map(|target| target.id).filter(|id| !tables.lost.contains(&id.rank)).collect())
     }
 
+    /// Those of its [targets](Self::targets) that `ids` names.
+    pub fn targets_among(&self, ids: impl Iterator<Item = TargetId>) -> Targets<E> {
+        let tables = self.tables.borrow();
+        let left = ids.filter(|id| tables.map.target(*id).is_some_and(|target| !target.is_lost()));
+        self.some_targets(left.filter(|id| !tables.lost.contains(&id.rank)).collect())
+    }
+
     /// The targets on which a container can have objects. One of a level needs none below that, so it outlives their loss.
     pub fn targets_for(&self, container: Uuid) -> Targets<E> {
         let level = self.tables.borrow().containers.get(&container).map_or(0, |state| state.settings.level());

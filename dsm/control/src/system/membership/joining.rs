@@ -111,7 +111,8 @@ impl<E: Env> Membership<E> {
         }
         // Before the session settles: a stop or a timeout that is noted later may never be agreed on.
         let has_to_stop = self.roster.has_to_stop(join.rank, join.life);
-        let lease_seconds = self.roster.timeout.seconds();
+        let (lease_seconds, feature_level) =
+            (self.roster.timeout.seconds(), self.roster.features.feature_level()?);
         if let Some(session) = &self.service.leadership.session {
             // Only who still leads may give a lease: the next leader waits for those that were given before him. The other replicas are asked
             // once for all engines that ask within a moment.
@@ -137,7 +138,7 @@ impl<E: Env> Membership<E> {
             revocations,
             has_to_stop,
         };
-        Ok(Grant { joined, lease_seconds })
+        Ok(Grant::new(joined, lease_seconds, feature_level))
     }
 
     /// An engine that is in may get or give up drives. Returns what it says, with the capacity that counts now: a request may be late.

@@ -8,24 +8,25 @@ use std::{
 use uuid::Uuid;
 
 /// More than can be under way at one time.
-const KNOWN_MAX: usize = 8192;
+pub const KNOWN_MAX: usize = 8192;
 
 /// The last things that have ended, by name.
 #[derive(Default)]
-pub(super) struct Recent(RefCell<(BTreeSet<Uuid>, VecDeque<Uuid>)>);
+pub struct Recent(RefCell<(BTreeSet<Uuid>, VecDeque<Uuid>)>);
 
 impl Recent {
-    /// Notes that something has ended. The oldest is forgotten when there are too many.
-    pub fn note(&self, name: Uuid) {
+    /// Notes that something has ended. The oldest is forgotten when there are too many, and returned.
+    pub fn note(&self, name: Uuid) -> Option<Uuid> {
         let (known, order) = &mut *self.0.borrow_mut();
         if known.insert(name) {
             order.push_back(name);
         }
-        if order.len() > KNOWN_MAX
-            && let Some(oldest) = order.pop_front()
-        {
-            known.remove(&oldest);
+        if order.len() <= KNOWN_MAX {
+            return None;
         }
+        let oldest = order.pop_front()?;
+        known.remove(&oldest);
+        Some(oldest)
     }
 
     /// Whether it has ended, as far as that is remembered.
@@ -42,8 +43,8 @@ mod tests {
     fn the_oldest_is_forgotten_first() {
         let recent = Recent::default();
         let name = |number: usize| Uuid::from_u128(number as u128);
-        (0..=KNOWN_MAX).for_each(|number| recent.note(name(number)));
-        recent.note(name(5));
+        let forgotten: Vec<_> = (0..=KNOWN_MAX).filter_map(|number| recent.note(name(number))).collect();
+        assert_eq!((forgotten, recent.note(name(5))), (vec![name(0)], None));
         assert!(!recent.has(name(0)) && recent.has(name(1)) && recent.has(name(KNOWN_MAX)));
     }
 }

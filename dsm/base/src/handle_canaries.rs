@@ -1,0 +1,22 @@
+//! Planted bugs in the way of container handles to vpools, and back.
+
+use daos_xstream::Defect;
+
+/// The leader notes a vpool that asks for a handle only when it answers.
+pub const LATE_ASKER: Defect = Defect::Named("late-asker");
+/// A vpool keeps a handle whose revocation has overtaken the answer.
+pub const OVERTAKEN_ANSWER: Defect = Defect::Named("overtaken-answer");
+/// A vpool takes an answer that is older than all revocations which it remembers.
+pub const FORGOTTEN_REVOCATION: Defect = Defect::Named("forgotten-revocation");
+/// A handle without a list of askers passes for one that no vpool has.
+pub const LOST_ASKERS: Defect = Defect::Named("lost-askers");
+/// A question that names no vpool leaves its handle narrow.
+pub const UNNAMED_ASKER: Defect = Defect::Named("unnamed-asker");
+/// A close does not wait for the orders that install its handle everywhere.
+pub const LATE_SPREAD: Defect = Defect::Named("late-spread");
+/// A participant takes a container for destroyed, although one of the same UUID was made since.
+pub const STALE_DESTRUCTION: Defect = Defect::Named("stale-destruction");
+/// A vpool takes a close for complete as soon as the next one begins.
+pub const FORGOTTEN_CLOSE: Defect = Defect::Named("forgotten-close");
+/// A pool handle is evicted although one of its container handles is in use.
+pub const UNASKED_CHILDREN: Defect = Defect::Named("unasked-children");
