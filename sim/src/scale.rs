@@ -10,10 +10,11 @@ use daos_dsm::{
     client::{Caller, ClientConfig, ContainerHandle, OpenOptions, PoolSpec, Service as Services},
     pool_map::{TargetId, TargetState},
     rpc::{
-        control::{ContainerProperties, Name, decode, encode},
+        control::{ContainerProperties, Name, PropertiesSet, decode, encode},
         engine::{Asked, Join, Present, Told, procedure},
         hosting::HostOrder,
         long, module,
+        object::EPOCH_NOW,
         redundancy::Redundancy,
         sizes::PoolSize,
         target::{Advice, Answer, Held, Order, Question, Space},
@@ -77,13 +78,19 @@ pub struct Costs {
     pub wide_use: Cost,
     /// To close that one.
     pub wide_close: Cost,
+    /// To take a snapshot.
+    pub snapshot: Cost,
+    /// To give a container a quota: a count of its space, and new allowances.
+    pub quota: Cost,
+    /// To count the pool's space.
+    pub space: Cost,
     /// From the death of an engine until all others know of it; with copies, until others serve its vpools.
     pub loss: Cost,
 }
 
 impl Costs {
     /// Each with its name.
-    pub fn named(&self) -> [(&'static str, Cost); 9] {
+    pub fn named(&self) -> [(&'static str, Cost); 12] {
         [
             ("heartbeats of a second", self.heartbeats),
             ("make a pool", self.create),
@@ -93,6 +100,9 @@ impl Costs {
             ("close it", self.close),
             ("use 65 vpools", self.wide_use),
             ("close it then", self.wide_close),
+            ("take a snapshot", self.snapshot),
+            ("set a quota", self.quota),
+            ("count the space", self.space),
             ("lose an engine", self.loss),
         ]
     }
@@ -354,6 +364,21 @@ impl System {
         Ok((used, close))
     }
 
+    /// The calls that need all vpools: a snapshot, a new quota, and a count of the pool's space.
+    fn measure_rounds(&self, handle: &ContainerHandle<SimEnv>) -> Result<[Cost; 3], Stopped> {
+        let used = handle.clone();
+        let (snapshot, _) =
+            self.measure_call(async move { used.snapshot_create(EPOCH_NOW).await.expect("a snapshot") })?;
+        let (used, set) =
+            (handle.clone(), PropertiesSet { quota: Some(1 << 30), ..PropertiesSet::default() });
+        let (quota, ()) =
+            self.measure_call(async move { used.properties_set(&set).await.expect("a quota") })?;
+        let pool = handle.pool().clone();
+        let (space, _) =
+            self.measure_call(async move { pool.space(Duration::ZERO).await.expect("the space") })?;
+        Ok([snapshot, quota, space])
+    }
+
     fn leader(&self) -> &Node {
         self.nodes[..REPLICAS].iter().max_by_key(|node| node.messages()).expect("one leads")
     }
@@ -400,6 +425,7 @@ pub fn measure_with_copies(engines: usize, rd_fac: u8) -> Result<Costs, Stopped>
     let (open, handle) = measure_open()?;
     let (first_use, close) = system.measure_use(handle, 1)?;
     let (_, handle) = measure_open()?;
+    let [snapshot, quota, space] = system.measure_rounds(&handle)?;
     let (wide_use, wide_close) = system.measure_use(handle, MANY)?;
     let lost = engines as u32 - 1;
     system.nodes[lost as usize].kill(Loss::Power);
@@ -428,6 +454,9 @@ pub fn measure_with_copies(engines: usize, rd_fac: u8) -> Result<Costs, Stopped>
         close,
         wide_use,
         wide_close,
+        snapshot,
+        quota,
+        space,
         loss,
     })
 }

@@ -1,4 +1,4 @@
-//! Planted bugs in the way of container handles to vpools, and back.
+//! Planted bugs in what vpools and the leader tell each other of handles and history.
 
 use daos_xstream::Defect;
 
@@ -20,3 +20,7 @@ pub const STALE_DESTRUCTION: Defect = Defect::Named("stale-destruction");
 pub const FORGOTTEN_CLOSE: Defect = Defect::Named("forgotten-close");
 /// A pool handle is evicted although one of its container handles is in use.
 pub const UNASKED_CHILDREN: Defect = Defect::Named("unasked-children");
+/// A vpool follows the advice of a batch, although a snapshot was taken since.
+pub const STALE_ADVICE: Defect = Defect::Named("stale-advice");
+/// Each vpool sends its own batches.
+pub const UNGATHERED_QUESTIONS: Defect = Defect::Named("ungathered-questions");

@@ -592,6 +592,54 @@ pub enum Question {
         /// The vpool that will keep it, as the pool map names it.
         vpool: TargetId,
     },
+    /// Many questions that vpools ask in their rounds. The answer is [`Advice::Batch`]. From feature level 3 on.
+    Batch {
+        /// The questions.
+        routines: Vec<Routine>,
+        /// Somebody waits for the round. Otherwise the engine sends the questions of all its vpools together.
+        is_urgent: bool,
+    },
+}
+
+/// A question that a vpool asks again and again, about each container that has changed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Routine {
+    /// The pool.
+    pub pool: Uuid,
+    /// The container.
+    pub container: Uuid,
+    /// What is asked about it.
+    pub subject: Subject,
+}
+
+/// What a [`Routine`] asks about its container.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Subject {
+    /// See [`Question::History`]. The answer has [`Routine::RANGES_MAX`] ranges at most.
+    History {
+        /// The most milliseconds to keep.
+        keep_ms_max: u64,
+        /// The epoch of the target.
+        now: Epoch,
+        /// Only ranges that end after this epoch are wanted.
+        after: Epoch,
+    },
+    /// See [`Question::Closed`].
+    Closed(Vec<Uuid>),
+}
+
+impl Routine {
+    /// Ranges that fit into a message. Each snapshot ends one, so after a full answer there may be more.
+    pub const RANGES_MAX: usize = 512;
+}
+
+impl From<Routine> for Question {
+    fn from(Routine { pool, container, subject }: Routine) -> Self {
+        match subject {
+            Subject::History { keep_ms_max, now, .. } => Self::History { pool, container, keep_ms_max, now },
+            Subject::Closed(handles) => Self::Closed { pool, container, handles },
+        }
+    }
 }
 
 /// What the services answer to a [`Question`].
@@ -609,6 +657,9 @@ pub enum Advice {
     Margin(u64),
     /// Whether the handle's credit has paid. If not, and the question insists, the handle has none.
     Drawn(bool),
+    /// For the first questions of a batch, at least one: the advice, or the status and text of a refusal. The others did not fit
+    /// into the message.
+    Batch(Vec<Result<Advice, (i32, String)>>),
 }
 
 /// What a target is told about a container handle.

@@ -156,7 +156,7 @@ impl<E: Env> Target<E> {
                 retries: retries.clone(),
                 target: this.clone(),
             });
-            let counting = Counting::new(env, shared, &pools, &uses);
+            let counting = Counting::new(env, shared, &pools, &handles, &uses);
             let executor = Executor::new(env, shared, &pools, &siblings, &aging, &retries, &uses);
             let participant = Participant::new(env, shared, &pools, &siblings, &retries, &executor);
             let decisions = Decisions::new(env, shared, &pools, &siblings, &retries, &executor, &participant);

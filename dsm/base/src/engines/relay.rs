@@ -8,6 +8,7 @@
 //!
 //! * A relay passes an order on as it is, with its number. So its target does it once, by whichever ways it arrives.
 //! * A relay brings back answers, and no errors. The leader sends an order without an answer again itself.
+//! * Orders that [may wait](super::slow) travel in calls of their own, each in a place for slow calls. So they hold up no quick order.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -25,37 +26,65 @@ use daos_xstream::{
     timeout,
 };
 
-use super::Engines;
+use super::{Engines, slow::is_slow};
 
 /// The leader calls up to so many engines itself.
 const DIRECT_MAX: usize = 64;
 /// Beyond that, it shares them among so many relays.
 const RELAYS: usize = 32;
-/// Orders in one call, at most: their answers fit into a message.
-const ORDERS_MAX: usize = 512;
+/// Bytes of the answers in one call, at most. They fit into a message.
+const ANSWERS_BYTES_MAX: usize = 12 << 10;
+/// The longest encoding of a number, and of what surrounds an answer.
+const NUMBER_BYTES: usize = 10;
+const FRAME_BYTES: usize = 4;
 /// How long the leader waits for a relay: a little longer than that waits for a target.
 const RELAY_WAITED: Duration = Duration::from_millis(1200);
 
 /// An order, and who waits for its answer.
 type Waiting = (Relayed, Sender<Option<Answer>>);
 
-/// Orders that were given at the same moment, by rank.
+/// Orders that were given at the same moment, by rank: the quick ones, and those that may wait.
 #[derive(Default)]
-pub(super) struct Gathered(RefCell<BTreeMap<u32, Vec<Waiting>>>);
+pub(super) struct Gathered([RefCell<BTreeMap<u32, Vec<Waiting>>>; 2]);
 
-/// Whether an order goes to all targets of a pool, is quickly done, and has a small answer.
-fn can_be_relayed(order: &Order) -> bool {
-    match order {
-        Order::Hosted { order: HostOrder::Pass(order), .. } => can_be_relayed(order),
-        Order::MapVersion { map, .. } => map.as_ref().is_none_or(|changes| changes.from != 0),
+/// The most bytes that the answer has, if an order goes to all targets of a pool and is usually done at once.
+fn answer_bytes(order: &Order) -> Option<usize> {
+    let numbers = match order {
+        Order::Hosted { order: HostOrder::Pass(order), .. } => return answer_bytes(order),
+        Order::MapVersion { map, .. } if map.as_ref().is_none_or(|changes| changes.from != 0) => 1,
         Order::HandleInstall(_)
         | Order::HandleRevoke { .. }
         | Order::HandleClose { .. }
         | Order::HistoryChanged { .. }
         | Order::InUse { .. }
-        | Order::EpochNow => true,
-        _ => false,
+        | Order::EpochNow
+        | Order::Drain { .. }
+        | Order::Settle { .. }
+        | Order::Readable { .. }
+        | Order::Allow { .. }
+        | Order::Lend { .. }
+        | Order::KeepMargin { .. } => 1,
+        Order::ContainerSpace { .. } => 3,
+        Order::PoolSpace { .. } => 5,
+        Order::Weigh { containers, .. } => 4 * containers.len(),
+        _ => return None,
+    };
+    Some(FRAME_BYTES + numbers * NUMBER_BYTES).filter(|bytes| *bytes <= ANSWERS_BYTES_MAX)
+}
+
+/// Splits the orders for one relay into calls.
+fn calls_of(group: Vec<Waiting>) -> Vec<Vec<Waiting>> {
+    let (mut calls, mut room) = (Vec::<Vec<Waiting>>::new(), 0);
+    for waiting in group {
+        let bytes = answer_bytes(&waiting.0.told.order).expect("only such orders are gathered");
+        if bytes > room {
+            calls.push(Vec::new());
+            room = ANSWERS_BYTES_MAX;
+        }
+        room -= bytes;
+        calls.last_mut().expect("one has room").push(waiting);
     }
+    calls
 }
 
 impl<E: Env> Engines<E> {
@@ -66,23 +95,25 @@ impl<E: Env> Engines<E> {
         addresses: &[Address],
         told: &Told,
     ) -> Option<Answer> {
-        if self.known.borrow().len() <= DIRECT_MAX || !can_be_relayed(&told.order) {
+        if self.known.borrow().len() <= DIRECT_MAX || answer_bytes(&told.order).is_none() {
             return None;
         }
-        if self.gathered.0.borrow().is_empty() {
+        let is_slow = is_slow(&told.order);
+        let gathered = &self.gathered.0[usize::from(is_slow)];
+        if gathered.borrow().is_empty() {
             // It runs when the caller has given all orders of this moment.
             let engines = self.clone();
-            let send = async move { engines.send_gathered().await };
+            let send = async move { engines.send_gathered(is_slow).await };
             self.caller.env().scheduler().spawn(Class::Service, "relay orders", send);
         }
         let (sender, answer) = oneshot();
         let relayed = Relayed { target, addresses: addresses.to_vec(), told: told.clone() };
-        self.gathered.0.borrow_mut().entry(target.rank).or_default().push((relayed, sender));
+        gathered.borrow_mut().entry(target.rank).or_default().push((relayed, sender));
         answer.await.ok().flatten()
     }
 
-    async fn send_gathered(&self) {
-        let all: Vec<Vec<Waiting>> = self.gathered.0.take().into_values().collect();
+    async fn send_gathered(&self, is_slow: bool) {
+        let all: Vec<Vec<Waiting>> = self.gathered.0[usize::from(is_slow)].take().into_values().collect();
         if all.len() <= DIRECT_MAX {
             return;
         }
@@ -92,19 +123,21 @@ impl<E: Env> Engines<E> {
             groups[index * RELAYS / engines].extend(orders);
         }
         // An engine of the next group is the relay: none has to call itself.
-        let mut relays: Vec<_> = groups.iter().map(|group| group[0].0.addresses.clone()).collect();
+        let mut relays: Vec<_> =
+            groups.iter().map(|group| (group[0].0.target, group[0].0.addresses.clone())).collect();
         relays.rotate_left(1);
         let mut calls = Vec::new();
-        for (mut group, relay) in groups.into_iter().zip(&relays) {
-            while !group.is_empty() {
-                calls.push(self.send_to(relay, group.split_off(group.len().saturating_sub(ORDERS_MAX))));
-            }
+        for (group, relay) in groups.into_iter().zip(&relays) {
+            calls.extend(calls_of(group).into_iter().map(|orders| self.send_to(relay, orders, is_slow)));
         }
         join_all(calls).await;
     }
 
-    async fn send_to(&self, relay: &Vec<Address>, group: Vec<Waiting>) {
-        assert!(group.len() <= ORDERS_MAX, "the answers of a relay may not fit into a message");
+    async fn send_to(&self, (xstream, relay): &(TargetId, Vec<Address>), group: Vec<Waiting>, is_slow: bool) {
+        let place = is_slow.then(|| self.free_slow_place(*xstream));
+        if matches!(place, Some(None)) {
+            return;
+        }
         let (orders, senders): (Vec<_>, Vec<_>) = group.into_iter().unzip();
         let clock = self.caller.env().clock();
         let call = self.call(&self.caller, None, std::slice::from_ref(relay), procedure::RELAY, &orders);

@@ -30,7 +30,7 @@ const PLACES: usize = 64;
 #[derive(Default)]
 pub(super) struct SlowPlaces(RefCell<BTreeMap<Option<TargetId>, Rc<Semaphore>>>);
 
-fn is_slow(order: &Order) -> bool {
+pub(super) fn is_slow(order: &Order) -> bool {
     match order {
         Order::Hosted { order: HostOrder::Pass(order), .. } => is_slow(order),
         Order::Drain { .. }
@@ -58,12 +58,21 @@ impl<E: Env> Engines<E> {
         self.slow_place(None, matches!(question, Question::Allowance { .. } | Question::Loan { .. })).await
     }
 
+    /// A place for a slow call to a target, if one is free now.
+    pub(super) fn free_slow_place(&self, target: TargetId) -> Option<Permit> {
+        self.places(Some(target)).try_acquire()
+    }
+
+    fn places(&self, to: Option<TargetId>) -> Rc<Semaphore> {
+        self.slow.0.borrow_mut().entry(to).or_insert_with(|| Semaphore::new(PLACES)).clone()
+    }
+
     async fn slow_place(&self, to: Option<TargetId>, is_slow: bool) -> Result<Option<Permit>, Refusal> {
         let env = self.caller.env();
         if !is_slow || env.has_defect(SHARED_PLACES) {
             return Ok(None);
         }
-        let place = self.slow.0.borrow_mut().entry(to).or_insert_with(|| Semaphore::new(PLACES)).acquire();
+        let place = self.places(to).acquire();
         let late = |_| Refusal::new(Status::TRY_AGAIN, "too many requests wait for another engine");
         timeout(env.clock(), env.clock().now() + PATIENCE, place).await.map(Some).map_err(late)
     }

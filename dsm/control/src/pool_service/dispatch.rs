@@ -121,7 +121,11 @@ impl<E: Env> PoolService<E> {
                 tracing::warn!(handle = %alias_of(handle), pool = %pool.uuid, "evicting a handle whose mount does not give a write lease back");
                 Box::pin(self.handles.close(&pool, handle)).await.map(|()| Advice::Granted)
             }
-            Question::Map { .. } | Question::Report(_) | Question::Stop | Question::Notice { .. } => {
+            Question::Map { .. }
+            | Question::Report(_)
+            | Question::Stop
+            | Question::Notice { .. }
+            | Question::Batch { .. } => {
                 Err(Refusal::new(Status::INVALID, "only an engine of a system may ask this"))
             }
         }

@@ -16,7 +16,8 @@
 //! | [`pools`] | making, growing and destroying pools |
 //! | [`management`] | the procedures of administrators |
 //!
-//! Requests arrive at the [`desk`], and the [`register`] has the system's records. [`System::new`] shows which part uses which.
+//! Requests arrive at the [`desk`], and the [`register`] has the system's records. The routine questions of vpools travel in [`batches`].
+//! [`System::new`] shows which part uses which.
 
 use std::rc::Rc;
 
@@ -48,6 +49,7 @@ use crate::{
 };
 
 mod alone;
+mod batches;
 mod desk;
 mod founding;
 mod leader;
@@ -257,9 +259,14 @@ impl<E: Env> System<E> {
 
     /// Answers what the targets of a lone engine ask, too.
     async fn advise(&self, rank: u32, question: Question) -> Result<Advice, Refusal> {
-        let Question::Notice { kind, text } = question else { return self.service.advise(question).await };
-        self.roster.chronicle.notify(rank, &kind, &text);
-        self.service.leadership.leads_still().await.map(|()| Advice::Granted)
+        match question {
+            Question::Notice { kind, text } => {
+                self.roster.chronicle.notify(rank, &kind, &text);
+                self.service.leadership.leads_still().await.map(|()| Advice::Granted)
+            }
+            Question::Batch { routines, .. } => Ok(batches::answer(&self.service, routines).await),
+            question => self.service.advise(question).await,
+        }
     }
 
     /// Answers a target of an engine that is in.

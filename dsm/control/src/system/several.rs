@@ -35,6 +35,7 @@ use daos_dsm::{
 };
 use daos_dsm_base::{
     engines::Engines,
+    handle_canaries::UNGATHERED_QUESTIONS,
     refusal::Refusal,
     timeout_canaries::{FAR_MEMBER, FIXED_HASTE, NO_MARGIN, SLOW_LEADER, UNASKED_CLOCKS},
 };
@@ -53,6 +54,7 @@ use uuid::Uuid;
 use super::{
     System,
     alone::describe,
+    batches::{Gathered, ask_together},
     desk::Desk,
     membership::{MISFIT, stopping},
     register::Register,
@@ -87,6 +89,7 @@ pub struct Links<E: Env> {
     misfit: RefCell<Option<Refusal>>,
     /// Where the engines are that have asked this one for a lease while it had no services, by rank.
     seeking: RefCell<BTreeMap<u32, Vec<Address>>>,
+    pub(super) gathered: Gathered,
 }
 
 /// An engine's own view of its lease.
@@ -115,8 +118,18 @@ impl<E: Env> Links<E> {
         let is_leaving = Cell::new(false);
         let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
         let rank = config.rank;
-        let (misfit, seeking) = Default::default();
-        let links = Rc::new(Self { env, endpoint, engines, rank, revocations, is_leaving, misfit, seeking });
+        let (misfit, seeking, gathered) = Default::default();
+        let links = Rc::new(Self {
+            env,
+            endpoint,
+            engines,
+            rank,
+            revocations,
+            is_leaving,
+            misfit,
+            seeking,
+            gathered,
+        });
         links.env.locals().insert(links.clone());
         links.endpoint.register(Rc::new(Incoming(links.clone())));
         links
@@ -132,7 +145,16 @@ impl<E: Env> Links<E> {
         let links = self.clone();
         Rc::new(move |question: Question| {
             let links = links.clone();
-            Box::pin(async move { links.ask(question).await })
+            Box::pin(async move {
+                match question {
+                    Question::Batch { routines, is_urgent: false }
+                        if !links.env.has_defect(UNGATHERED_QUESTIONS) =>
+                    {
+                        ask_together(&links.env, routines).await
+                    }
+                    question => links.ask(question).await,
+                }
+            })
         })
     }
 

@@ -66,6 +66,8 @@ impl<E: Env> Target<E> {
             self.handles.matching(|handle| handle.pool == pool && handle.container_uuid == container);
         handles.into_iter().for_each(|handle| self.handles.revoke(handle, None));
         self.allowances.forget(|of| of == (pool, container));
+        // Advice about its history must not reach a later container of the same UUID.
+        self.aging.age_again(pool, container);
         let vpool = self.pools.vpool(pool)?;
         let sealed = vpool.container_destroy(container).await?;
         let _ = vpool.persisted(sealed).await?;

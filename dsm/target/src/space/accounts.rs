@@ -17,16 +17,20 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::target::{Advice, Held, Question};
+use daos_dsm::rpc::target::Held;
 use daos_dsm_base::{refusal::Refusal, reserved::is_reserved};
 use daos_types::Epoch;
 use daos_vos::{Container, Error, Pool, ScrubRate};
-use daos_xstream::{Bug, Clock, Env, Time, WallTime, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, Time, WallTime};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{Uses, handles::once, misunderstood, shared::Shared, visit::Visit, vpool_table::VpoolTable};
+use super::rounds::unless_gone;
+use crate::{
+    Uses, handles::handle_table::HandleTable, shared::Shared, visit::Visit, vpool_table::VpoolTable,
+};
 
+mod closed;
 mod recount;
 
 /// From the end of one round over all pools to the next. Half of it after a question about a container's space, such as of `df`.
@@ -108,6 +112,8 @@ impl Account {
 #[derive(Default)]
 pub(crate) struct Accounts {
     by_container: BTreeMap<Uuid, Account>,
+    /// The totals of each container when its closed handles were last looked for.
+    swept: BTreeMap<Uuid, Totals>,
     /// The stored ones have been read.
     is_loaded: bool,
     /// The stored ones lack a count, or have a container that is gone or has become small.
@@ -134,6 +140,7 @@ pub(crate) struct Counting<E: Env> {
     env: E,
     shared: Rc<Shared<E>>,
     pools: Rc<VpoolTable<E>>,
+    handles: Rc<HandleTable<E>>,
     uses: Rc<dyn Uses<E>>,
     pub visit: Visit,
     /// Counts that have come to their end.
@@ -152,12 +159,14 @@ impl<E: Env> Counting<E> {
         env: &E,
         shared: &Rc<Shared<E>>,
         pools: &Rc<VpoolTable<E>>,
+        handles: &Rc<HandleTable<E>>,
         uses: &Rc<dyn Uses<E>>,
     ) -> Rc<Self> {
         Rc::new(Self {
             env: env.clone(),
             shared: shared.clone(),
             pools: pools.clone(),
+            handles: handles.clone(),
             uses: uses.clone(),
             visit: Visit::default(),
             censuses: Cell::default(),
@@ -194,10 +203,12 @@ impl<E: Env> Counting<E> {
 
     /// Looks at all pools for ever.
     pub async fn run(self: Rc<Self>) {
+        let clock = self.env.clock();
+        let pause = || clock.sleep_until(self.shared.next_round(clock.now(), PERIOD / 2));
         loop {
-            self.env.clock().sleep_until(self.env.clock().now() + PERIOD / 2).await;
+            pause().await;
             if !self.is_asked.take() {
-                self.env.clock().sleep_until(self.env.clock().now() + PERIOD / 2).await;
+                pause().await;
             }
             // The pool that has had the last turn of a large container comes last.
             let mut pools = self.pools.uuids();
@@ -218,7 +229,7 @@ impl<E: Env> Counting<E> {
         };
         if !accounts.borrow().is_loaded {
             let by_container = load(vpool).await;
-            accounts.replace(Accounts { by_container, is_loaded: true, is_dirty: false });
+            accounts.replace(Accounts { by_container, is_loaded: true, ..Accounts::default() });
         }
         let mut containers = vpool.paged(|| vpool.containers()).await?;
         {
@@ -227,16 +238,13 @@ impl<E: Env> Counting<E> {
                 *is_dirty |= gone.seen.is_large();
             }
         }
+        containers.retain(|container| !is_reserved(*container));
+        self.forget_closed((pool, vpool), &containers, &accounts).await?;
         // The oldest count first: a container that always changes must not take every turn.
         containers
             .sort_by_key(|uuid| accounts.borrow().by_container.get(uuid).map(|account| account.counted_at));
-        for container in containers.into_iter().filter(|container| !is_reserved(*container)) {
-            match self.look_at((pool, container), vpool, &accounts).await {
-                Err(refusal) if refusal.status == Status::NOT_FOUND => {}
-                // Damage in one container must not hold up the others.
-                Err(refusal) if matches!(refusal.status, Status::BAD_CHECKSUM | Status::CORRUPT) => {}
-                looked => looked?,
-            }
+        for container in containers {
+            unless_gone(self.look_at((pool, container), vpool, &accounts).await)?;
         }
         self.uses.look_after(pool).await?;
         Ok(store(vpool, &accounts).await?)
@@ -253,9 +261,6 @@ impl<E: Env> Counting<E> {
         let totals = vpool.paged(|| Totals::of(&store)).await?;
         let before = accounts.borrow().by_container.get(&container).copied();
         let was_large = before.is_some_and(|account| account.seen.is_large());
-        if before.is_none_or(|account| account.seen != totals) {
-            self.forget_closed((pool, container), &store).await?;
-        }
         if let Some(mut account) = before {
             account.follow(totals);
             accounts.borrow_mut().by_container.insert(container, account);
@@ -281,28 +286,6 @@ impl<E: Env> Counting<E> {
         accounts.is_dirty |= was_large || totals.is_large();
         self.censuses.update(|censuses| censuses + 1);
         Ok(())
-    }
-
-    /// Removes the numbers of calls of handles that were closed.
-    async fn forget_closed(
-        &self,
-        (pool, container): (Uuid, Uuid),
-        store: &Container<E>,
-    ) -> Result<(), Refusal> {
-        let mut from = Uuid::nil();
-        loop {
-            let handles = store.pool().paged(|| once::handles(store, from)).await?;
-            let Some(last) = handles.last().copied() else { return Ok(()) };
-            let closed = match self.shared.ask(Question::Closed { pool, container, handles }).await? {
-                Advice::Closed(closed) => closed,
-                other => return Err(misunderstood(&other)),
-            };
-            for handle in closed {
-                // A restart of this step finds only the keys that are left.
-                store.pool().paged(|| once::forget(store, handle)).await?;
-            }
-            from = last;
-        }
     }
 }
 

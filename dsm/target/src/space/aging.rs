@@ -19,21 +19,22 @@ use std::{
 
 use daos_dsm::rpc::{
     object::OWN_CLASS,
-    target::{Advice, Question},
+    target::{Advice, Routine, Subject},
 };
-use daos_dsm_base::{refusal::Refusal, reserved::is_reserved};
+use daos_dsm_base::{handle_canaries::STALE_ADVICE, refusal::Refusal, reserved::is_reserved};
 use daos_types::{Epoch, EpochRange};
-use daos_vos::{Error, Pool, Usage};
-use daos_xstream::{Clock, Env, Spawn, race, rpc::Status, sync::Notify};
+use daos_vos::{Container, Error, Pool, Usage};
+use daos_xstream::{Clock, Either, Env, Spawn, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
+use super::{advised::Advised, rounds::unless_gone};
 use crate::{
     TICK_MS,
     handles::handle_table::HandleTable,
     hosting::lease::Lease,
     misunderstood,
     shared::Shared,
-    transaction::{Phase, under_way::UnderWay},
+    transaction::{Phase, Transactions},
     visit::Visit,
     vpool_table::VpoolTable,
 };
@@ -74,8 +75,7 @@ pub(crate) struct History {
     passed: Notify,
     /// The log has said that space gets short, and not yet that there is plenty again.
     has_warned: Cell<bool>,
-    /// The container that the services were asked about last, and whether their advice is still to come or being followed.
-    advised: (Cell<Uuid>, Rc<UnderWay>),
+    advised: Advised,
 }
 
 impl Default for History {
@@ -90,7 +90,7 @@ impl Default for History {
             has_failed: Cell::new(false),
             passed: Notify::new(),
             has_warned: Cell::new(false),
-            advised: Default::default(),
+            advised: Advised::default(),
         }
     }
 }
@@ -163,11 +163,13 @@ impl History {
     /// A container has to be looked at again: less of it is to be kept.
     pub fn look_again(&self, container: Uuid) {
         self.done.borrow_mut().remove(&container);
+        self.advised.void(container);
     }
 
     /// The same of every container.
     pub fn look_again_at_all(&self) {
         self.done.borrow_mut().clear();
+        self.advised.void_all();
     }
 }
 
@@ -190,6 +192,31 @@ impl AgingUsage {
             gathered_bytes: self.gathered_bytes + other.gathered_bytes,
         }
     }
+}
+
+/// One pass over a vpool.
+struct Pass<'a, E: Env> {
+    pool: Uuid,
+    vpool: &'a Pool<E>,
+    history: &'a History,
+    keep_ms_max: u64,
+    /// Somebody waits for its end.
+    is_urgent: bool,
+}
+
+impl<E: Env> Pass<'_, E> {
+    /// The question about the ranges of a container that end `after` an epoch.
+    fn question(&self, container: Uuid, now: Epoch, after: Epoch) -> Routine {
+        let subject = Subject::History { keep_ms_max: self.keep_ms_max, now, after };
+        Routine { pool: self.pool, container, subject }
+    }
+}
+
+/// A container that has changed since all of it was aggregated.
+struct Changed<E: Env> {
+    store: Container<E>,
+    newest: Epoch,
+    transactions: Rc<Transactions>,
 }
 
 /// The aging of one target.
@@ -258,8 +285,11 @@ impl<E: Env> Aging<E> {
 
     /// Returns when no aggregation of a container is to come that the services have permitted so far.
     pub async fn follow_advice(&self, pool: Uuid, container: Uuid) -> Result<(), Refusal> {
-        if let Some(history) = self.history_of(pool).filter(|history| history.advised.0.get() == container) {
-            history.advised.1.wait(self.shared.epoch_now()?).await;
+        if let Some(history) = self.history_of(pool) {
+            if !self.env.has_defect(STALE_ADVICE) {
+                history.advised.void(container);
+            }
+            history.advised.await_turn(container, self.shared.epoch_now()?).await;
         }
         Ok(())
     }
@@ -310,11 +340,12 @@ impl<E: Env> Aging<E> {
 
     /// Ages the pools of a target for ever.
     pub async fn run(self: Rc<Self>) {
+        let mut is_urgent = false;
         loop {
             let mut next = PERIOD;
             for pool in self.pools.uuids() {
                 let Some(history) = self.history_of(pool) else { continue };
-                let work = async |vpool: &Pool<E>| self.pass((pool, vpool), &history).await;
+                let work = async |vpool: &Pool<E>| self.pass((pool, vpool), &history, is_urgent).await;
                 let passed = self.visit.of(&self.pools, pool, work).await;
                 let is_alone = |refusal: &Refusal| refusal.status == Status::TRY_AGAIN;
                 history.is_alone.set(matches!(&passed, Some(Err(refusal)) if is_alone(refusal)));
@@ -332,8 +363,9 @@ impl<E: Env> Aging<E> {
                 }
                 history.passed.notify_all();
             }
-            let until = self.env.clock().now() + next;
-            let _ = race(self.changed.notified(), self.env.clock().sleep_until(until)).await;
+            let until = self.shared.next_round(self.env.clock().now(), next);
+            let woken = race(self.changed.notified(), self.env.clock().sleep_until(until)).await;
+            is_urgent = matches!(woken, Either::First(()));
         }
     }
 
@@ -354,12 +386,18 @@ impl<E: Env> Aging<E> {
     }
 
     /// Gives back what may go of one pool. Returns how much room there is then.
-    async fn pass(&self, (pool, vpool): (Uuid, &Pool<E>), history: &History) -> Result<Room, Refusal> {
+    async fn pass(
+        &self,
+        (pool, vpool): (Uuid, &Pool<E>),
+        history: &History,
+        is_urgent: bool,
+    ) -> Result<Room, Refusal> {
         let begun = self.shared.epoch_now()?;
         let room_before = room_of(vpool).await?;
         let wanted = if history.waiting.get() > 0 { Room::Short } else { room_before };
         let keep_ms_max = next_bound(history.keep_ms_max.get(), wanted);
         history.keep_ms_max.set(keep_ms_max);
+        let (pass, mut batch) = (Pass { pool, vpool, history, keep_ms_max, is_urgent }, Vec::new());
         for container in vpool.paged(|| vpool.containers()).await? {
             if self.env.scheduler().should_yield() {
                 self.env.scheduler().yield_now().await;
@@ -367,15 +405,12 @@ impl<E: Env> Aging<E> {
             if is_reserved(container) {
                 continue;
             }
-            match self.age((pool, vpool, container), history, keep_ms_max).await {
-                Ok(()) => {}
-                // It was destroyed meanwhile.
-                Err(refusal) if refusal.status == Status::NOT_FOUND => {}
-                // Its damage must not keep the history of the others.
-                Err(refusal) if matches!(refusal.status, Status::BAD_CHECKSUM | Status::CORRUPT) => {}
-                Err(refusal) => return Err(refusal),
+            batch.extend(unless_gone(self.if_changed(&pass, container).await)?.flatten());
+            if batch.len() >= self.shared.batch_max() {
+                self.age_all(&pass, std::mem::take(&mut batch)).await?;
             }
         }
+        self.age_all(&pass, batch).await?;
         let damaged = vpool.damaged_pages();
         if damaged.len() > history.damaged_pages.replace(damaged.len()) {
             let (target, pages, first) = (self.env.core().0, damaged.len(), damaged[0]);
@@ -391,28 +426,68 @@ impl<E: Env> Aging<E> {
         room_of(vpool).await
     }
 
+    async fn if_changed(&self, pass: &Pass<'_, E>, container: Uuid) -> Result<Option<Changed<E>>, Refusal> {
+        let transactions = self.pools.transactions(pass.pool)?;
+        let store = pass.vpool.paged(|| pass.vpool.container_open(container)).await?;
+        let newest = pass.vpool.paged(|| store.newest()).await?;
+        let is_done = newest == Epoch::ZERO || pass.history.done.borrow().get(&container) == Some(&newest);
+        Ok((!is_done).then_some(Changed { store, newest, transactions }))
+    }
+
+    /// Asks about some containers at once, and aggregates one after the other.
+    async fn age_all(&self, pass: &Pass<'_, E>, batch: Vec<Changed<E>>) -> Result<(), Refusal> {
+        let (containers, now) = (batch.iter().map(|changed| changed.store.uuid()), self.shared.epoch_now()?);
+        let routines = Vec::from_iter(containers.clone().map(|uuid| pass.question(uuid, now, Epoch::ZERO)));
+        pass.history.advised.expect(containers);
+        let answers = self.shared.ask_all(&routines, pass.is_urgent).await?;
+        for (changed, advice) in batch.iter().zip(answers) {
+            if self.env.scheduler().should_yield() {
+                self.env.scheduler().yield_now().await;
+            }
+            unless_gone(self.age(pass, changed, advice).await)?;
+        }
+        Ok(())
+    }
+
+    /// All ranges of a container that may be aggregated. Asks for those that the `first` answer lacks.
+    async fn ranges(
+        &self,
+        pass: &Pass<'_, E>,
+        container: Uuid,
+        mut first: Option<Result<Advice, Refusal>>,
+    ) -> Result<Vec<EpochRange>, Refusal> {
+        let mut ranges: Vec<EpochRange> = Vec::new();
+        loop {
+            let after = ranges.last().map_or(Epoch::ZERO, |range| range.high);
+            let advice = match first.take() {
+                Some(advice) => advice,
+                None => {
+                    let question = [pass.question(container, self.shared.epoch_now()?, after)];
+                    self.shared.ask_all(&question, true).await?.swap_remove(0)
+                }
+            };
+            let before = ranges.len();
+            match advice? {
+                Advice::Aggregate(more) => ranges.extend(more.into_iter().filter(|range| range.high > after)),
+                other => return Err(misunderstood(&other)),
+            }
+            if ranges.len() - before != Routine::RANGES_MAX {
+                return Ok(ranges);
+            }
+        }
+    }
+
     async fn age(
         &self,
-        (pool, vpool, container): (Uuid, &Pool<E>, Uuid),
-        history: &History,
-        keep_ms_max: u64,
+        pass: &Pass<'_, E>,
+        changed: &Changed<E>,
+        advice: Result<Advice, Refusal>,
     ) -> Result<(), Refusal> {
-        let transactions = self.pools.transactions(pool)?;
-        let store = vpool.paged(|| vpool.container_open(container)).await?;
-        let newest = vpool.paged(|| store.newest()).await?;
-        if newest == Epoch::ZERO || history.done.borrow().get(&container) == Some(&newest) {
-            return Ok(());
-        }
-        let now = self.shared.epoch_now()?;
-        // `follow_advice` knows of one container only.
-        assert!(history.advised.1.is_idle(), "two containers of a vpool are aggregated at a time");
-        history.advised.0.set(container);
-        let _advised = history.advised.1.begin(now);
-        let mut ranges =
-            match self.shared.ask(Question::History { pool, container, keep_ms_max, now }).await? {
-                Advice::Aggregate(ranges) => ranges,
-                other => return Err(misunderstood(&other)),
-            };
+        let Pass { pool, vpool, history, .. } = *pass;
+        let Changed { ref store, newest, ref transactions } = *changed;
+        let container = store.uuid();
+        let (_turn, is_valid) = history.advised.begin_turn(container, self.shared.epoch_now()?);
+        let mut ranges = self.ranges(pass, container, is_valid.then_some(advice)).await?;
         let mut is_whole = ranges.last().is_some_and(|range| range.high >= newest);
         // The target's own records, such as those of ended uses, lie in the oldest epoch. They go however much history is kept.
         let oldest = store.oldest_readable()?;
@@ -444,7 +519,7 @@ impl<E: Env> Aging<E> {
                 open.accounts.borrow_mut().give_back(container, freed);
             }
         }
-        if is_whole {
+        if is_whole && history.advised.is_valid(container) {
             history.done.borrow_mut().insert(container, newest);
         }
         Ok(())

@@ -9,11 +9,15 @@
 //! | [`admission`] | admits a change under both |
 //! | [`accounts`] | counts how much of each container is history |
 //! | [`aging`] | aggregates history, and so gives space back |
+//! | [`advised`] | knows which advice about history still counts |
+//! | [`rounds`] | times the rounds of counting and aging, and asks their questions in batches |
 
 pub mod accounts;
 mod admission;
+mod advised;
 pub mod aging;
 pub mod allocation;
 pub mod allowance;
 pub mod cost;
 pub mod margin;
+mod rounds;

@@ -8,6 +8,7 @@ mod levels;
 mod moves;
 mod relays;
 mod releases;
+mod rounds;
 mod spread;
 mod terms;
 

@@ -39,7 +39,9 @@ fn the_messages_of_the_leader_do_not_grow_with_the_system() {
         let narrow = [costs.open, costs.first_use, costs.close];
         assert!(narrow.iter().all(|cost| cost.messages <= 30), "{costs:?}");
         assert!(costs.wide_close.messages >= 300, "{costs:?}");
-        let relayed = [costs.wide_close, costs.loss];
-        assert!(relayed.iter().all(|cost| cost.leader_messages <= 200), "{costs:?}");
+        // With the number of their rounds.
+        let relayed =
+            [(costs.wide_close, 1), (costs.loss, 1), (costs.snapshot, 3), (costs.quota, 3), (costs.space, 1)];
+        assert!(relayed.iter().all(|(cost, rounds)| cost.leader_messages <= 100 + 100 * rounds), "{costs:?}");
     }
 }
