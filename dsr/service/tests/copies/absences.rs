@@ -159,6 +159,8 @@ fn all_become_equal(seed: u64, defect: Option<Defect>) -> bool {
         has_secondary = three.sim.choose(2) == 0;
         if has_secondary {
             three.catch_up(1 - three.primary);
+            // A crash right after a resync can lead to a full comparison, which is safe.
+            three.run(100);
         }
     }
     three.catch_up(2);
