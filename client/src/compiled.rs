@@ -42,10 +42,10 @@ pub fn stack<E: Env>() {
         dsr::Patches<E>: next;
         dsr::Patcher<E>: apply flush;
         dsr::Transaction<E>: commit edit restarted set_size write;
-        fs::Directory<Objects<E>>: apply apply_own create create_and_stat create_from create_unnamed
+        fs::Directory<Objects<E>>: apply apply_own create create_and_stat create_from create_or_open create_unnamed
             create_with describe look names_after extended_attributes extended_attributes_of link links list list_with_attributes make
             make_for_removal
-            mkdir mkdir_and_stat open open_and_read open_and_read_all open_any open_directory own_inode peek
+            mkdir mkdir_and_stat open open_and_peek open_and_read open_and_read_all open_any open_directory own_inode peek
             read_file readlink remove_tree rmdir set_attributes set_attributes_of set_extended_attribute
             set_extended_attribute_of set_own_attributes stat symlink unlink unlink_of visit;
         fs::File<Objects<E>>: append apply close finish extended_attributes link lock punch read read_bytes

@@ -53,11 +53,15 @@ pub use format::{
     layout::{self, FileOptions},
     superblock::{FormatOptions, Superblock},
 };
+#[doc(hidden)]
+pub use format::stored::file_of_entry;
 pub use fs::{Fs, Options, Store};
 #[doc(hidden)]
 pub use lease::wire as lease_wire;
 #[doc(hidden)]
 pub use timed::edits::BLIND_EDIT;
+#[doc(hidden)]
+pub use timed::{opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END};
 pub use timed::{
     edits::{Edit, Seen},
     file_locks::{FileLock, LockKind},

@@ -1,7 +1,7 @@
 //! Any bytes as an engine's reply: a client walks what parses without a panic.
 #![no_main]
 
-use daos_dsm::rpc::object::{EnumerateKind, FetchReply, QueryReply, parse_enumerated};
+use daos_dsm::rpc::object::{EnumerateKind, FetchReply, Granted, QueryReply, parse_enumerated};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|body: &[u8]| {
@@ -11,7 +11,7 @@ fuzz_target!(|body: &[u8]| {
         let data: usize = records.iter().map(|record| record.data.len()).sum();
         assert!(data <= body.len());
     }
-    let _ = QueryReply::parse(body);
+    let _ = (QueryReply::parse(body), Granted::parse(body));
     use EnumerateKind::{Akeys, Dkeys, Extents, Keys, Objects};
     for kind in [Keys, Dkeys, Akeys, Objects, Extents] {
         let mut entries = 0usize;

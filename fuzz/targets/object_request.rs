@@ -1,7 +1,7 @@
 //! Any bytes as the body of an object procedure: what parses is consistent, so walking it cannot fail.
 #![no_main]
 
-use daos_dsm::rpc::object::{Enumerate, ObjectRequest, Procedure, REQUEST_DATA_BYTES_MAX, RecordKind, parse_stamps, parse_watch};
+use daos_dsm::rpc::object::{Enumerate, ObjectRequest, Open, Procedure, REQUEST_DATA_BYTES_MAX, RecordKind, parse_stamps, parse_watch};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|body: &[u8]| {
@@ -31,5 +31,5 @@ fuzz_target!(|body: &[u8]| {
         assert_eq!(records, request.record_count());
         assert!(request.data_length() <= REQUEST_DATA_BYTES_MAX && inline <= body.len());
     }
-    let _ = (Enumerate::parse(body), parse_watch(body), parse_stamps(body).map(Iterator::count));
+    let _ = (Enumerate::parse(body), Open::parse(body), parse_watch(body), parse_stamps(body).map(Iterator::count));
 });

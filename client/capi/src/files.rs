@@ -317,24 +317,32 @@ impl Wanted {
     }
 
     async fn open(&self, folder: &Directory, name: &[u8]) -> Result<Found, Fault> {
-        let makes = self.flags & libc::O_CREAT != 0;
+        let (makes, may_exist) = (self.flags & libc::O_CREAT != 0, self.flags & libc::O_EXCL == 0);
+        if makes && may_exist && self.file_type.is_none_or(|wanted| wanted == FileType::File) {
+            let (opened, inode, is_new) = folder.create_or_open(name, self.attributes).await?;
+            return if is_new { Ok((opened, inode)) } else { self.take((opened, inode)).await };
+        }
         loop {
             if makes {
                 match self.make(folder, name).await {
-                    Err(FsError::Exists(_)) if self.flags & libc::O_EXCL == 0 => {}
+                    Err(FsError::Exists(_)) if may_exist => {}
                     made => return Ok(made?),
                 }
             }
-            let (opened, inode) = match folder.open_any(name).await {
+            match folder.open_and_peek(name).await {
                 // Somebody has removed it meanwhile.
-                Err(FsError::NotFound(_)) if makes => continue,
-                found => found?,
-            };
-            if self.file_type.is_some_and(|wanted| inode.file_type != wanted) {
-                return Err(Fault::INVAL);
+                Err(FsError::NotFound(_)) if makes => {}
+                found => return self.take(found?).await,
             }
-            return truncated((opened, inode), self.flags).await;
         }
+    }
+
+    /// Applies type and flags to what was there already. Its size may be more than its inode says.
+    async fn take(&self, found: Found) -> Result<Found, Fault> {
+        if self.file_type.is_some_and(|wanted| found.1.file_type != wanted) {
+            return Err(Fault::INVAL);
+        }
+        truncated(found, self.flags).await
     }
 }
 

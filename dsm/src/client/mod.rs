@@ -21,7 +21,7 @@ pub use container::{ContainerHandle, OpenOptions};
 pub use error::DsmError;
 pub use management::{PoolSpec, Service};
 pub use object::{
-    Fetched, FetchedData, ObjectAddress, ObjectIo, Parts, ReadPiece, StagedWrite, UNAWAITED_CELL,
+    Fetched, FetchedData, ObjectAddress, ObjectIo, OpenedEntry, Parts, ReadPiece, StagedWrite, UNAWAITED_CELL,
 };
 pub use pool::PoolHandle;
 

@@ -21,6 +21,7 @@ use crate::rpc::{
 
 mod calls;
 mod differences;
+mod entries;
 mod exchange;
 mod fetched;
 mod growth;
@@ -31,6 +32,7 @@ mod watches;
 mod ways;
 
 use calls::Calls;
+pub use entries::OpenedEntry;
 pub use fetched::{Fetched, FetchedData, ReadPiece};
 use limits::{check_count, check_keys, check_length, overhead, too_far};
 pub use staging::{StagedWrite, UNAWAITED_CELL};
@@ -116,6 +118,8 @@ struct Shared {
     lost: Cell<bool>,
     /// The numbers of changes that must not be made twice.
     calls: Calls,
+    /// Until when the system is taken to work below feature level 3.
+    old_until: Cell<daos_xstream::Time>,
 }
 
 impl<E: Env> Clone for ObjectIo<E> {

@@ -300,6 +300,8 @@ pub mod object_procedure {
     pub const LONG_READ: u8 = 18;
     /// Answer 1 when the [`UPDATE_STAGED`] with this ticket is sealed, which promises no durability; 0 if that is not known.
     pub const AWAIT_SEALED: u8 = 19;
+    /// [Fetch an entry](super::object::Open) of a folder. The same step may begin a use of its file, and give a promise. From feature level 3 on.
+    pub const OPEN: u8 = 20;
 
     /// Whether [`LONG_READ`] can carry a procedure.
     pub fn may_be_long(procedure: u8) -> bool {

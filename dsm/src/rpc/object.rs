@@ -31,6 +31,7 @@ mod encode;
 mod enumerate;
 mod fetched;
 mod in_use;
+mod open;
 #[cfg(test)]
 mod tests;
 mod transact;
@@ -49,6 +50,8 @@ pub use fetched::{
     RecordReply,
 };
 pub use in_use::{Note, USES_AT_ONCE, UseOf, encode_use};
+pub use open::{FileOfEntry, Granted, Open, PROMISE_TERM, encode_open};
+pub(crate) use transact::add_flags;
 pub use transact::{
     TRANSACT_BYTES_MAX, TRANSACT_PARTS_MAX, Transact, TransactPart, encode_part, encode_transact, flag_parts,
     parse_parts,
@@ -95,6 +98,14 @@ pub mod flags {
     pub const ALL: u16 = 2047;
     /// A change that its client had gathered: it may draw on the handle's [credit](crate::rpc::credits). From feature level 3 on.
     pub const GATHERED: u16 = 2048;
+    /// Update of a document: the vpool notices from now on whether anybody reads the dkey. Only a transaction within one vpool does that.
+    pub const ARMS: u16 = 4096;
+    /// Update of a document, as a condition: nobody has read the dkey since it was [armed](ARMS), in this opening of the vpool.
+    pub const UNREAD: u16 = 8192;
+    /// Update: the use that its condition `Unused` excepts ends with the change. Only a transaction within one vpool does that.
+    pub const ENDS_USE: u16 = 16384;
+    /// The flags by which a sole writer of a file knows its size. Only parts of a transaction have them, from feature level 3 on.
+    pub const SOLE: u16 = ARMS | UNREAD | ENDS_USE;
 }
 
 /// The fixed part of update, fetch, punch and query.
@@ -348,6 +359,7 @@ impl<'a> ObjectRequest<'a> {
                     | flags::ADDS
                     | flags::REPLACES
                     | flags::GATHERED
+                    | flags::SOLE
             }
             Procedure::Fetch => flags::BULK | flags::PLACES,
             Procedure::Punch => {

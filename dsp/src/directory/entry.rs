@@ -32,6 +32,12 @@ impl<T: Store> Read<T> {
             && (self.inode.writing || self.inode.size > shared.first_block())
     }
 
+    /// The same entry after these records were written.
+    pub(crate) fn after(&self, written: &[Record<'_>]) -> Option<Self> {
+        let stored = self.stored.after(written);
+        Some(Self { inode: Inode::decode(&stored).ok()??, stored, at: self.at.clone(), pointer: None })
+    }
+
     /// Where its name lies.
     pub(crate) fn name_at(&self) -> &Place<T> {
         self.pointer.as_ref().map_or(&self.at, |(at, _)| at)
@@ -71,12 +77,29 @@ impl<T: Store> Shared<T> {
         epoch: Epoch,
         akeys: &[&'static [u8]],
     ) -> Result<Option<Read<T>>, FsError> {
-        let Some((at, stored)) = self.find(place, epoch, akeys).await? else { return Ok(None) };
-        if pointer_of(&stored).is_some() {
+        let found = self.find(place, epoch, akeys).await?;
+        self.inode_of(place, found, epoch, akeys).await
+    }
+
+    /// The inode of the entry that was found for a place.
+    pub(crate) async fn inode_of(
+        &self,
+        place: &Place<T>,
+        found: Option<(Place<T>, Stored)>,
+        epoch: Epoch,
+        akeys: &[&'static [u8]],
+    ) -> Result<Option<Read<T>>, FsError> {
+        let Some((at, stored)) = found else { return Ok(None) };
+        let read = match pointer_of(&stored) {
             // Boxed: the futures of all other lookups stay small.
-            return Box::pin(self.follow(place, (at, stored), epoch, akeys)).await;
+            Some(_) => Box::pin(self.follow(place, (at, stored), epoch, akeys)).await?,
+            None => Inode::decode(&stored)?.map(|inode| Read { inode, stored, at, pointer: None }),
+        };
+        let marked = read.as_ref().filter(|read| read.inode.writing);
+        if let Some(open) = marked.and_then(|read| self.opened(read.inode.object)) {
+            open.remembered.end_sole();
         }
-        Ok(Inode::decode(&stored)?.map(|inode| Read { inode, stored, at, pointer: None }))
+        Ok(read)
     }
 
     /// The same, but the inode must be there, and be that of `object` if one is given.
@@ -127,11 +150,20 @@ impl<T: Store> Shared<T> {
         epoch: Epoch,
         akeys: &[&'static [u8]],
     ) -> Result<Option<(Place<T>, Stored)>, FsError> {
+        self.find_by(place, async |at| self.form().fetch(&at.document, epoch, &at.dkey, akeys).await).await
+    }
+
+    /// The same, with another way to fetch an entry. The last call of that has found it.
+    pub(crate) async fn find_by(
+        &self,
+        place: &Place<T>,
+        fetch: impl AsyncFn(&Place<T>) -> Result<Stored, FsError>,
+    ) -> Result<Option<(Place<T>, Stored)>, FsError> {
         let mut is_spread = self.known_parts(place.document.id()).is_some();
         let mut at = self.place_of_new(place);
         let mut has_asked_folder = false;
         loop {
-            let stored = self.form().fetch(&at.document, epoch, &at.dkey, akeys).await?;
+            let stored = fetch(&at).await?;
             if stored.get(akey::MODE).is_some() {
                 return Ok(Some((at, stored)));
             }

@@ -6,7 +6,7 @@ use daos_xstream::boxed;
 
 use super::{Directory, Place};
 use crate::{
-    Attributes, File, FsError, Inode, Kind, NewEntry,
+    Attributes, File, FsError, Inode, Kind, NewEntry, Opened,
     attributes::xattrs,
     directory::path::check_name,
     error::shown,
@@ -16,8 +16,15 @@ use crate::{
         layout::{FileOptions, akey},
     },
     fs::Store,
-    timed::uses::InUse,
+    timed::{Taken, uses::InUse},
 };
+
+/// What the maker of an entry knows of whether its name is free.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Free {
+    Known,
+    Unknown(Taken),
+}
 
 impl<T: Store> Directory<T> {
     /// Makes an empty file; there must be nothing of this name.
@@ -33,7 +40,7 @@ impl<T: Store> Directory<T> {
         name: &[u8],
         attributes: Attributes,
     ) -> Result<(File<T>, Inode), FsError> {
-        self.make_file(name, &NewEntry::new(Kind::File, attributes), (&[], 0), (false, true)).await
+        self.make_file(name, &NewEntry::new(Kind::File, attributes), (&[], 0), (Free::Unknown(Taken::Checked), true)).await
     }
 
     /// Makes a file of `size` bytes that begins with `first` (at most a first block): one request. The rest of its bytes
@@ -65,7 +72,30 @@ impl<T: Store> Directory<T> {
         if new.kind != Kind::File {
             return Err(FsError::Invalid(format!("{}: only a regular file has bytes", shown(name))));
         }
-        Ok(self.make_file(name, new, (first, size), (fresh, size != first.len() as u64)).await?.0)
+        let free = if fresh { Free::Known } else { Free::Unknown(Taken::Checked) };
+        Ok(self.make_file(name, new, (first, size), (free, size != first.len() as u64)).await?.0)
+    }
+
+    /// Makes an empty file, or opens whatever has the name, as `O_CREAT` does. Links are not followed.
+    /// Also returns its attributes, as [`peek`](Self::peek) does, and whether it is new.
+    #[boxed]
+    pub async fn create_or_open(
+        &self,
+        name: &[u8],
+        attributes: Attributes,
+    ) -> Result<(Opened<T>, Inode, bool), FsError> {
+        let (new, mut taken) = (NewEntry::new(Kind::File, attributes), Taken::Presumed);
+        loop {
+            match self.make_file(name, &new, (&[], 0), (Free::Unknown(taken), true)).await {
+                Err(FsError::Exists(_)) => {}
+                made => return made.map(|(file, inode)| (Opened::File(file), inode, true)),
+            }
+            match self.open_and_peek(name).await {
+                // Somebody has removed it meanwhile, or the folder has spread.
+                Err(FsError::NotFound(_)) => taken = Taken::Checked,
+                found => return found.map(|(opened, inode)| (opened, inode, false)),
+            }
+        }
     }
 
     async fn make_file(
@@ -73,7 +103,7 @@ impl<T: Store> Directory<T> {
         name: &[u8],
         new: &NewEntry,
         (first, size): (&[u8], u64),
-        (fresh, uses): (bool, bool),
+        (free, uses): (Free, bool),
     ) -> Result<(File<T>, Inode), FsError> {
         let (shared, length) = (&self.shared, first.len() as u64);
         if length > shared.first_block() || length > size || size > FILE_BYTES_MAX {
@@ -85,8 +115,8 @@ impl<T: Store> Directory<T> {
         let in_use =
             (uses && shared.tells_uses()).then(|| shared.uses.begin(inode.object, shared.options.random));
         shared.end_uses_soon();
-        let at = self.insert(name, &inode, (first, &xattrs), (fresh, in_use.as_deref())).await?;
-        Ok((File::made(shared, at, &inode, in_use)?, inode))
+        let at = self.insert(name, &inode, (first, &xattrs), (free, in_use.as_deref())).await?;
+        Ok((File::made_with(shared, at, (&inode, &beside(&inode, first, &xattrs)), in_use)?, inode))
     }
 
     /// Makes a directory.
@@ -125,7 +155,7 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn make(&self, name: &[u8], new: &NewEntry) -> Result<Inode, FsError> {
         let (xattrs, inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
-        self.insert(name, &inode, (&[], &xattrs), (false, None)).await?;
+        self.insert(name, &inode, (&[], &xattrs), (Free::Unknown(Taken::Checked), None)).await?;
         Ok(inode)
     }
 
@@ -169,16 +199,18 @@ impl<T: Store> Directory<T> {
         name: &[u8],
         inode: &Inode,
         (first, xattrs): (&[u8], &[u8]),
-        (fresh, in_use): (bool, Option<&InUse>),
+        (free, in_use): (Free, Option<&InUse>),
     ) -> Result<Place<T>, FsError> {
         check_name(name)?;
         let extra = beside(inode, first, xattrs);
         if self.shared.is_timed() {
-            return self.insert_timed(name, inode, (&extra, &[]), (in_use, Touch::at(inode.changed))).await;
+            let taken = if let Free::Unknown(taken) = free { taken } else { Taken::Checked };
+            let manner = (in_use, Touch::at(inode.changed));
+            return self.insert_unless_taken(name, inode, (&extra, &[]), manner, taken).await;
         }
         let turn = self.lock_entry(name).await?;
         self.check_alive()?;
-        if !fresh && self.inode(turn.epoch(), name).await?.is_some() {
+        if free != Free::Known && self.inode(turn.epoch(), name).await?.is_some() {
             return Err(FsError::Exists(shown(name)));
         }
         let encoded = inode.encode();

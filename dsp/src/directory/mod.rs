@@ -196,17 +196,20 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn open(&self, name: &[u8]) -> Result<File<T>, FsError> {
         check_name(name)?;
-        self.open_found(name, self.existing(self.read_epoch(), name).await?).await
+        match self.look_up_to_open(name).await? {
+            (_, Some(file)) => Ok(file),
+            (inode, None) => Ok(self.open_found(name, inode).await?.0),
+        }
     }
 
-    /// Opens a file that was found under this name. Others may remove or replace it meanwhile.
+    /// Opens a file that was found under this name. Others may remove or replace it meanwhile, so its inode comes with it.
     #[boxed]
-    pub(crate) async fn open_found(&self, name: &[u8], mut inode: Inode) -> Result<File<T>, FsError> {
+    pub(crate) async fn open_found(&self, name: &[u8], mut inode: Inode) -> Result<(File<T>, Inode), FsError> {
         let mut attempts = Attempts::default();
         loop {
             let file = File::open(self, name, &inode)?;
-            if file.0.begin_use().await? {
-                return Ok(file);
+            if let Some(seen) = file.0.begin_use_and_read().await? {
+                return Ok((file, seen.map_or(inode, |entry| entry.inode.clone())));
             }
             attempts.note(name, &inode.object.to_bytes())?;
             inode = self.existing(self.read_epoch(), name).await?;

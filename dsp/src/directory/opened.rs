@@ -10,10 +10,11 @@ use crate::{
     Directory, File, FileType, Fs, FsError, Inode,
     directory::{
         Place,
-        path::{Last, check_name, walk},
+        path::{Last, check_name, walk_to_open},
     },
     error::shown,
     fs::Store,
+    timed::opening::Looked,
 };
 
 /// What a name or path has led to.
@@ -42,22 +43,36 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn open_any(&self, name: &[u8]) -> Result<(Opened<T>, Inode), FsError> {
         check_name(name)?;
-        let inode = self.existing(self.read_epoch(), name).await?;
-        self.open_as(name, inode).await
+        self.open_as(name, self.look_up_to_open(name).await?).await
+    }
+
+    /// The same with attributes as [`peek`](Self::peek) returns them, so that no other vpool is asked for a size.
+    #[boxed]
+    pub async fn open_and_peek(&self, name: &[u8]) -> Result<(Opened<T>, Inode), FsError> {
+        check_name(name)?;
+        self.open_looked(name, self.look_up_to_open(name).await?).await
+    }
+
+    pub(crate) async fn look_up_to_open(&self, name: &[u8]) -> Result<Looked<T>, FsError> {
+        self.look_to_open(name).await?.ok_or_else(|| FsError::NotFound(shown(name)))
+    }
+
+    /// Opens what was found, unless it is open. The inode is that of what was opened.
+    async fn open_looked(&self, name: &[u8], (inode, file): Looked<T>) -> Result<(Opened<T>, Inode), FsError> {
+        Ok(match (inode.file_type, file) {
+            (_, Some(file)) => (Opened::File(file), inode),
+            (FileType::Directory, _) => (Opened::Directory(self.child(name, &inode)?), inode),
+            (FileType::Symlink, _) => (Opened::Symlink, inode),
+            (FileType::File, _) => {
+                let (file, inode) = self.open_found(name, inode).await?;
+                (Opened::File(file), inode)
+            }
+        })
     }
 
     #[boxed]
-    async fn open_as(&self, name: &[u8], inode: Inode) -> Result<(Opened<T>, Inode), FsError> {
-        let opened = match inode.file_type {
-            FileType::Directory => Opened::Directory(self.child(name, &inode)?),
-            FileType::Symlink => Opened::Symlink,
-            FileType::File => {
-                let file = self.open_found(name, inode).await?;
-                // Another file may have the name by now, and this one another size.
-                let inode = file.stat().await?;
-                return Ok((Opened::File(file), inode));
-            }
-        };
+    async fn open_as(&self, name: &[u8], looked: Looked<T>) -> Result<(Opened<T>, Inode), FsError> {
+        let (opened, inode) = self.open_looked(name, looked).await?;
         Ok((opened, self.exact(inode).await?))
     }
 }
@@ -70,13 +85,13 @@ impl<T: Store> Fs<T> {
         follow: bool,
     ) -> Result<(Opened<T>, Inode), FsError> {
         let last = if follow { Last::Follow } else { Last::Keep };
-        let walked = walk(self.root(), path.as_ref(), last).await?;
+        let walked = walk_to_open(self.root(), path.as_ref(), last).await?;
         let Some(name) = walked.name else {
             let inode = walked.parent.own_inode().await?;
             return Ok((Opened::Directory(walked.parent), inode));
         };
         let inode = walked.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
-        walked.parent.open_as(&name, inode).await
+        walked.parent.open_as(&name, (inode, walked.file)).await
     }
 
     /// Opens the file that another process has open.

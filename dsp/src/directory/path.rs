@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use daos_xstream::boxed;
 
-use crate::{Directory, FileType, FsError, Inode, error::shown, fs::Store};
+use crate::{Directory, File, FileType, FsError, Inode, error::shown, fs::Store};
 
 /// Longest name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
@@ -34,6 +34,8 @@ pub(crate) struct Walked<T> {
     pub(crate) name: Option<Vec<u8>>,
     /// What has that name.
     pub(crate) found: Option<Inode>,
+    /// The file that has it, if the walk has [opened](walk_to_open) that.
+    pub(crate) file: Option<File<T>>,
     /// The path ends in a slash: it means a directory.
     pub(crate) slash: bool,
 }
@@ -68,11 +70,20 @@ fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = Vec<u8>> + '_ {
 }
 
 /// Follows `path` from the root, and links on the way; a link at the end as `at_end` says.
+pub(crate) async fn walk<T: Store>(root: Directory<T>, path: &[u8], at_end: Last) -> Result<Walked<T>, FsError> {
+    walk_and(root, path, (at_end, false)).await
+}
+
+/// The same for a caller that opens what it finds. The last lookup may do that.
+pub(crate) async fn walk_to_open<T: Store>(root: Directory<T>, path: &[u8], at_end: Last) -> Result<Walked<T>, FsError> {
+    walk_and(root, path, (at_end, true)).await
+}
+
 #[boxed]
-pub(crate) async fn walk<T: Store>(
+async fn walk_and<T: Store>(
     root: Directory<T>,
     path: &[u8],
-    at_end: Last,
+    (at_end, opens): (Last, bool),
 ) -> Result<Walked<T>, FsError> {
     check_path(path)?;
     let mut slash = path.ends_with(b"/");
@@ -96,7 +107,10 @@ pub(crate) async fn walk<T: Store>(
         }
         check_name(&name)?;
         let follow = !last || at_end == Last::Follow || at_end == Last::Keep && slash;
-        let found = parent.inode(parent.read_epoch(), &name).await?;
+        let (found, file) = match opens && last && !slash {
+            true => parent.look_to_open(&name).await?.unzip(),
+            false => (parent.inode(parent.read_epoch(), &name).await?, None),
+        };
         match &found {
             Some(inode) if inode.file_type == FileType::Symlink && follow => {
                 links += 1;
@@ -118,7 +132,7 @@ pub(crate) async fn walk<T: Store>(
                 return Err(FsError::NotADirectory(shown(&name)));
             }
             None if !last => return Err(FsError::NotFound(shown(&name))),
-            _ => return Ok(finish(way, Some(name), found, slash)),
+            _ => return Ok(Walked { file: file.flatten(), ..finish(way, Some(name), found, slash) }),
         }
     }
     Ok(finish(way, None, None, slash))
@@ -132,7 +146,7 @@ fn finish<T: Store>(
 ) -> Walked<T> {
     let chain = way.iter().map(Directory::object).collect();
     let parent = way.pop().expect("the root stays");
-    Walked { parent, chain, name, found, slash }
+    Walked { parent, chain, name, found, file: None, slash }
 }
 
 impl<T: Store> Walked<T> {

@@ -47,7 +47,7 @@ impl<T: Store> Fs<T> {
         let in_use = shared.uses.begin(inode.object, shared.options.random);
         let first = (&beside(&inode, head, &[])[..], tail);
         let at = parent.insert_timed(&name, &inode, first, (Some(&in_use), Touch::at(inode.changed))).await?;
-        Ok((File::made(shared, at, &inode, Some(in_use))?, inode.size as usize))
+        Ok((File::made_with(shared, at, (&inode, first.0), Some(in_use))?, inode.size as usize))
     }
 }
 

@@ -6,25 +6,23 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Extent, ExtentKind};
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Record};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{IoBuffer, both, boxed, sync::Semaphore};
+use daos_xstream::{IoBuffer, boxed, sync::Semaphore};
 
 use crate::{
     Changes, Directory, FileType, Fs, FsError, Inode, Kind, SetAttributes,
-    directory::Place,
+    directory::{Place, entry::Read},
     error::shown,
-    format::{
-        inode::{AKEYS, akeys_without_data},
-        layout::FileOptions,
-    },
+    format::{inode::akeys_without_data, layout::FileOptions, stored::Stored},
     fs::{Shared, Store, locks::Turn},
-    timed::uses::InUse,
+    timed::{opening::Promised, remembered::Remembered, uses::InUse},
 };
 
 mod contents;
 mod file_bytes;
 pub(crate) mod gaps;
+mod reading;
 pub(crate) mod stored_bytes;
 mod writing;
 
@@ -78,6 +76,8 @@ pub(crate) struct OpenFile<T> {
     /// The last change that the entry was seen to have.
     changed: Cell<u64>,
     is_regular: bool,
+    pub(crate) remembered: Remembered<T>,
+    pub(crate) promised: Promised<T>,
 }
 
 /// A write to the array, from before it looks at [`OpenFile::writing`] until it has noted how far it reached.
@@ -96,25 +96,6 @@ impl Drop for ArrayWrite<'_> {
     }
 }
 
-/// What a read has found.
-struct Seen {
-    /// Bytes of the room that lie within the file.
-    within: usize,
-    /// Some of these hold no data.
-    has_gap: bool,
-    /// The entry has changed since the last look. A mount may have stored what it had gathered after the array was read.
-    is_new: bool,
-}
-
-/// When a read asks for the entry.
-#[derive(Clone, Copy)]
-enum EntryRead {
-    /// Beside the array.
-    Beside,
-    /// After the array. An entry goes before its data, so a gap in a file that is still there is a hole.
-    After,
-}
-
 /// What an entry says about the bytes of its file.
 pub(crate) struct Content {
     pub(crate) size: u64,
@@ -122,6 +103,14 @@ pub(crate) struct Content {
     modified: u64,
     changed: u64,
     pub(crate) first: Vec<u8>,
+}
+
+impl Content {
+    fn of<T>(entry: &Read<T>, with_first: bool) -> Self {
+        let Inode { size, writing, modified, changed, .. } = entry.inode;
+        let first = if with_first { entry.stored.first().to_vec() } else { Vec::new() };
+        Self { size, writing, modified, changed, first }
+    }
 }
 
 impl<T: Store> File<T> {
@@ -169,6 +158,8 @@ impl<T: Store> File<T> {
             is_marked: Cell::new(false),
             changed: Cell::new(inode.changed),
             is_regular: inode.kind == Kind::File,
+            remembered: Remembered::new(inode.changed),
+            promised: Promised::default(),
         });
         match shared.is_timed() {
             true => shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open)),
@@ -190,6 +181,22 @@ impl<T: Store> File<T> {
         Ok(file)
     }
 
+    /// The same with the records of its entry beside those of the inode, so that its first change needs no read.
+    pub(crate) fn made_with(
+        shared: &Rc<Shared<T>>,
+        at: Place<T>,
+        (inode, beside): (&Inode, &[Record<'_>]),
+        in_use: Option<Rc<InUse>>,
+    ) -> Result<Self, FsError> {
+        let file = Self::made(shared, at.clone(), inode, in_use)?;
+        // A file that is complete when it is made has no use, and is seldom changed.
+        if file.0.is_protected() {
+            let stored = Stored::written(shared.form(), &[&inode.encode().records()[..], beside].concat());
+            file.0.remembered.note_made(Read { inode: inode.clone(), stored, at, pointer: None });
+        }
+        Ok(file)
+    }
+
     /// The array that holds what does not fit into the first block.
     pub fn object(&self) -> ObjectId {
         self.0.object
@@ -199,6 +206,9 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn stat(&self) -> Result<Inode, FsError> {
         let file = &self.0;
+        if let Some(promise) = file.promise().filter(|promise| !promise.entry.inode.writing) {
+            return Ok(promise.entry.inode.clone());
+        }
         let look = async |place: &Place<T>| {
             let parent = file.parent(place)?;
             let inode = parent.inode(file.shared.read_epoch(), &place.dkey).await?;
@@ -243,58 +253,12 @@ impl<T: Store> File<T> {
     /// Bytes of the file, as written so far.
     #[boxed]
     pub async fn size(&self) -> Result<u64, FsError> {
-        let content = self.0.content_now(self.0.shared.read_epoch(), akeys_without_data()).await?;
+        let content = match self.0.promise() {
+            Some(promise) => Content::of(&promise.entry, false),
+            None => self.0.content_now(self.0.shared.read_epoch(), akeys_without_data()).await?,
+        };
         let size = self.0.exact_size(&content).await?;
         self.0.check_end(&content).await.map(|()| size)
-    }
-
-    /// Fills the buffer's bytes in use from `offset`; returns how many of them lie within the file. Bytes that do not, and
-    /// gaps, become zero.
-    #[boxed]
-    pub async fn read(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<usize, FsError>) {
-        let (room, seen) = self.0.look(offset, room, EntryRead::Beside).await;
-        match seen {
-            // What was a gap when its target was asked may be written by the time that the size was.
-            Ok(seen) if (seen.has_gap || seen.is_new) && self.0.shared.tells_uses() => {
-                let (mut room, again) = self.0.look(offset, room, EntryRead::After).await;
-                let within = again.map(|again| again.within.min(seen.within));
-                if let Ok(within) = within {
-                    room.as_mut_slice()[within..].fill(0);
-                }
-                (room, within)
-            }
-            seen => (room, seen.map(|seen| seen.within)),
-        }
-    }
-
-    /// Fills the buffer from `offset`, a place beyond the first block that the caller knows to lie within the file: one
-    /// request per cell, and nothing is asked about the size. In a timed container the entry is read too, so that a mount stores what it has gathered.
-    #[boxed]
-    pub async fn read_chunk(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
-        debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
-        let (file, epoch) = (&self.0, self.0.shared.read_epoch());
-        if !file.shared.tells_uses() {
-            let (room, result) = file.array.read(epoch, offset, room).await;
-            return (room, result.map(drop).map_err(FsError::from));
-        }
-        let before = file.changed.get();
-        let is_new = async || match file.content_now(epoch, akeys_without_data()).await {
-            Err(error) if file.was_left_behind(&error) => Ok(false),
-            content => content.map(|content| file.note_change(before, &content)),
-        };
-        let (room, read) = match both(file.array.read(epoch, offset, room), is_new()).await {
-            ((room, _), Err(error)) => return (room, Err(error)),
-            ((room, _), Ok(true)) => file.array.read(epoch, offset, room).await,
-            (read, Ok(false)) => read,
-        };
-        let checked = match read {
-            // See `EntryRead::After`.
-            Ok(read) if read.extents.iter().any(|extent| extent.kind != ExtentKind::Data) => {
-                is_new().await.map(drop)
-            }
-            read => read.map(drop).map_err(FsError::from),
-        };
-        (room, checked)
     }
 
     /// Writes the buffer's bytes in use at `offset` and gives the buffer back. A write that a full pool refuses may leave a prefix of its data,
@@ -391,7 +355,11 @@ impl<T: Store> File<T> {
             Ok(ticket) => ticket,
             Err(error) => return (data, Err(error)),
         };
+        self.0.remembered.begin_write();
         let (data, result) = self.0.array.write(ticket.epoch(), offset, data).await;
+        if result.is_ok() {
+            self.0.remembered.finish_write(if data.is_empty() { 0 } else { offset + data.len() as u64 });
+        }
         (data, result.map_err(FsError::from))
     }
 
@@ -400,7 +368,7 @@ impl<T: Store> File<T> {
     pub async fn close(self) -> Result<(), FsError> {
         let last = Rc::strong_count(&self.0) == 1;
         let (file, shared) = (self.0.clone(), self.0.shared.clone());
-        file.store_size(last).await?;
+        file.store_size_and_leave(last, &|| Rc::strong_count(&file) == 2).await?;
         drop(self);
         if last && Rc::strong_count(&file) == 1 && file.is_marked.get() && shared.tells_uses() {
             // Somebody else had it open. If he closes it at the same time, one of both finds nobody.
@@ -445,9 +413,14 @@ impl<T> OpenFile<T> {
         self.end.get() > 0
     }
 
+    /// Whether this handle may have written to the array since it has stored a size.
+    pub(crate) fn may_have_written(&self) -> bool {
+        self.has_unstored_time() || self.writing.get()
+    }
+
     /// Whether closing it may change its entry.
     pub(crate) fn is_unsettled(&self) -> bool {
-        self.has_unstored_time() || self.writing.get() || self.is_marked.get()
+        self.may_have_written() || self.is_marked.get()
     }
 
     /// Whether an error says that another client has moved the entry, of which a handle without a use hears nothing. Its array is still there.
@@ -486,12 +459,6 @@ impl<T: Store> OpenFile<T> {
             .ok_or_else(|| FsError::Invalid("a pipe, socket or device has no bytes".to_owned()))
     }
 
-    /// Whether the entry has changed since it had the time `before`.
-    fn note_change(&self, before: u64, content: &Content) -> bool {
-        self.changed.set(content.changed);
-        content.changed != before
-    }
-
     pub(crate) fn set_marked(&self, is_marked: bool) {
         self.is_marked.set(is_marked);
     }
@@ -515,64 +482,6 @@ impl<T: Store> OpenFile<T> {
         self.shared.first_block()
     }
 
-    /// Reads once: the entry, and what of the range lies in the array.
-    async fn look(&self, offset: u64, room: IoBuffer, when: EntryRead) -> (IoBuffer, Result<Seen, FsError>) {
-        let (epoch, first_block) = (self.shared.read_epoch(), self.first_block());
-        if offset > FILE_BYTES_MAX - room.len() as u64 {
-            return (room, Err(FsError::TooLarge("a read".to_owned())));
-        }
-        let akeys = if offset < first_block { AKEYS } else { akeys_without_data() };
-        let before = self.changed.get();
-        let content = self.content_now(epoch, akeys);
-        // The array's part needs a buffer of its own if it does not begin with the room.
-        let head = first_block.saturating_sub(offset).min(room.len() as u64) as usize;
-        let data = async move {
-            if head == 0 {
-                let (room, read) = self.array.read(epoch, offset, room).await;
-                (room, read.map(Some))
-            } else if head < room.len() {
-                let (tail, mut room) = (IoBuffer::for_overwrite(room.len() - head), room);
-                let (tail, read) = self.array.read(epoch, first_block, tail).await;
-                room.as_mut_slice()[head..].copy_from_slice(tail.as_slice());
-                (room, read.map(Some))
-            } else {
-                (room, Ok(None))
-            }
-        };
-        let ((mut room, read), content) = match when {
-            EntryRead::Beside => both(data, content).await,
-            EntryRead::After => (data.await, content.await),
-        };
-        let (read, content) = match (read, content) {
-            (Ok(read), Ok(content)) => (read, content),
-            (Err(error), _) => return (room, Err(error.into())),
-            (_, Err(error)) => return (room, Err(error)),
-        };
-        let stored = content.first.get(offset as usize..).unwrap_or_default();
-        let stored = &stored[..stored.len().min(head)];
-        room.as_mut_slice()[..stored.len()].copy_from_slice(stored);
-        room.as_mut_slice()[stored.len()..head].fill(0);
-        // The stored size may lag behind the array, but is never beyond the file's end.
-        let is_within = offset + room.len() as u64 <= content.size;
-        self.is_marked.set(self.is_marked.get() || content.writing);
-        let size = match if is_within { Ok(content.size) } else { self.exact_size(&content).await } {
-            Ok(size) => size,
-            Err(error) => return (room, Err(error)),
-        };
-        let within = size.saturating_sub(offset).min(room.len() as u64) as usize;
-        if within < room.len()
-            && let Err(error) = self.check_end(&content).await
-        {
-            return (room, Err(error));
-        }
-        room.as_mut_slice()[within..].fill(0);
-        let is_gap = |extent: &Extent| extent.kind != ExtentKind::Data && extent.range.start < size;
-        let has_gap =
-            stored.len() < head.min(within) || read.iter().flat_map(|read| &read.extents).any(is_gap);
-        let is_new = self.note_change(before, &content) && read.is_some();
-        (room, Ok(Seen { within, has_gap, is_new }))
-    }
-
     /// What the entry says, wherever others have moved it.
     pub(crate) async fn content_now(
         &self,
@@ -588,9 +497,7 @@ impl<T: Store> OpenFile<T> {
         epoch: Epoch,
         akeys: &[&'static [u8]],
     ) -> Result<Content, FsError> {
-        let found = self.shared.read_existing(place, Some(self.object), epoch, akeys).await?;
-        let Inode { size, writing, modified, changed, .. } = found.inode;
-        Ok(Content { size, writing, modified, changed, first: found.stored.first().to_vec() })
+        Ok(Content::of(&self.shared.read_existing(place, Some(self.object), epoch, akeys).await?, true))
     }
 
     pub(crate) async fn exact_size(&self, content: &Content) -> Result<u64, FsError> {
@@ -599,14 +506,6 @@ impl<T: Store> OpenFile<T> {
             return Ok(content.size.max(self.array.size(self.shared.read_epoch()).await?));
         }
         Ok(content.size)
-    }
-
-    /// Fails if the end that the array has told may be that of a removed file. See [`EntryRead::After`].
-    async fn check_end(&self, content: &Content) -> Result<(), FsError> {
-        if content.writing && self.shared.tells_uses() {
-            Box::pin(self.content_now(Epoch::MAX, akeys_without_data())).await?;
-        }
-        Ok(())
     }
 
     pub(crate) async fn lock(&self) -> Result<(Place<T>, Turn), FsError> {

@@ -14,7 +14,7 @@ use crate::{
         layout::akey,
     },
     fs::{Store, locks::Turn},
-    timed::flags_of,
+    timed::{flags_of, remembered::ASSUMED_END},
 };
 
 impl<T: Store> OpenFile<T> {
@@ -60,8 +60,14 @@ impl<T: Store> OpenFile<T> {
         offset: u64,
         data: IoBuffer,
     ) -> (IoBuffer, usize, Result<(), FsError>) {
+        if !self.targets().has_defect(ASSUMED_END) {
+            self.remembered.begin_write();
+        }
         let (data, written, result) =
             self.array.write_ordered(epoch, offset, data, daos_dsr::client::CellOrder::Visible).await;
+        if result.is_ok() {
+            self.remembered.finish_write(if written > 0 { offset + written as u64 } else { 0 });
+        }
         if written > 0 {
             self.end.set(self.end.get().max(offset + written as u64));
             self.written_at.set(self.now());
@@ -125,19 +131,24 @@ impl<T: Store> OpenFile<T> {
     ///
     /// A transactional container keeps the mark. It does not know who has a file open, and other processes of a job may still write.
     pub(crate) async fn store_size(&self, last: bool) -> Result<(), FsError> {
-        let has_written = self.end.get() > 0 || self.writing.get();
+        self.store_size_and_leave(last, &|| false).await
+    }
+
+    /// The same. The request may also end the file's use, if `leaves` says at that moment that no other handle needs it.
+    pub(super) async fn store_size_and_leave(&self, last: bool, leaves: &dyn Fn() -> bool) -> Result<(), FsError> {
+        let has_written = self.may_have_written();
         let tidies = last && self.is_marked.get() && self.shared.is_timed();
         if !(has_written || tidies) || self.place.borrow().is_none() {
             return Ok(());
         }
-        match self.store_reached_size(last).await {
+        match self.store_reached_size(last, leaves).await {
             // A reader need not store the size that other writers left. Later readers then ask the array.
             Err(_) if !has_written => Ok(()),
             stored => stored,
         }
     }
 
-    async fn store_reached_size(&self, last: bool) -> Result<(), FsError> {
+    async fn store_reached_size(&self, last: bool, leaves: &dyn Fn() -> bool) -> Result<(), FsError> {
         if self.shared.is_timed() {
             let _one = self.marking.acquire().await;
             let reached = self.end.replace(0);
@@ -147,7 +158,11 @@ impl<T: Store> OpenFile<T> {
             if ends {
                 self.writing.set(false);
             }
-            return match self.store_size_timed(changed, ends, self.user()).await {
+            let stored = match self.store_size_alone(changed, ends, leaves()).await {
+                Ok(false) => self.store_size_timed(changed, ends, self.user()).await,
+                stored => stored.map(drop),
+            };
+            return match stored {
                 // Its entry has gone; what was written is where it was written.
                 Err(FsError::NotFound(_)) => Ok(()),
                 Err(error) => {

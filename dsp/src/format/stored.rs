@@ -6,10 +6,18 @@
 
 use std::ops::Range;
 
+use daos_dsm::rpc::object::FileOfEntry;
 use daos_dsr::client::{Condition, Document, Fetched, Record, TargetObjects};
 use daos_types::Epoch;
 
-use crate::{FsError, error::shown, format::layout::akey};
+use crate::{
+    FsError, Kind,
+    error::shown,
+    format::{
+        inode::ALL,
+        layout::{akey, number_and_home},
+    },
+};
 
 /// One of both ways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +65,18 @@ pub(crate) fn flags_in(akey: &[u8], value: &[u8]) -> Option<u32> {
     attribute_in(akey::FLAGS, akey, value)?.try_into().ok().map(u32::from_le_bytes)
 }
 
+/// The regular file that an entry with these akeys and values names. An engine asks that when a client opens the entry.
+pub fn file_of_entry<'a>(records: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Option<FileOfEntry> {
+    let (mut mode, mut object) = (None, None);
+    for (akey, value) in records {
+        mode = mode.or(attribute_in(akey::MODE, akey, value).and_then(|mode| mode.try_into().ok()));
+        object = object.or_else(|| object_in(akey, value));
+    }
+    let is_file = Kind::of_mode(u32::from_le_bytes(mode?)) == Some(Kind::File);
+    let object = object.filter(|object| is_file && object.object_type() == daos_types::ObjectType::Array)?;
+    Some(FileOfEntry { object, home: number_and_home(object).1 })
+}
+
 impl Form {
     /// The akey that every entry has.
     fn mark(self) -> &'static [u8] {
@@ -79,14 +99,29 @@ impl Form {
         dkey: &[u8],
         akeys: &[&'static [u8]],
     ) -> Result<Stored, FsError> {
-        let mut packed = vec![akey::ATTRIBUTES];
-        packed.extend(akeys.iter().copied().filter(|akey| is_apart(akey)));
-        let akeys = match self {
-            Self::Apart => akeys,
-            Self::Packed => &packed,
-        };
-        let fetched = document.fetch(epoch, dkey, akeys).await?.into_iter().map(Fetched::value);
-        let records = akeys.iter().zip(fetched).filter_map(|(akey, value)| Some((*akey, value?))).collect();
+        let akeys = self.akeys_of(akeys);
+        let fetched = document.fetch(epoch, dkey, &akeys).await?;
+        self.entry_of(dkey, &akeys, fetched.into_iter().map(Fetched::value))
+    }
+
+    /// The akeys that hold these attributes.
+    pub(crate) fn akeys_of(self, akeys: &[&'static [u8]]) -> Vec<&'static [u8]> {
+        match self {
+            Self::Apart => akeys.to_vec(),
+            Self::Packed => {
+                [akey::ATTRIBUTES].into_iter().chain(akeys.iter().copied().filter(|akey| is_apart(akey))).collect()
+            }
+        }
+    }
+
+    /// The entry that has these values in those akeys.
+    pub(crate) fn entry_of(
+        self,
+        dkey: &[u8],
+        akeys: &[&'static [u8]],
+        values: impl IntoIterator<Item = Option<Vec<u8>>>,
+    ) -> Result<Stored, FsError> {
+        let records = akeys.iter().zip(values).filter_map(|(akey, value)| Some((*akey, value?))).collect();
         Stored::new(self, records).map_err(|what| FsError::Corrupt(format!("{}: {what}", shown(dkey))))
     }
 
@@ -214,6 +249,20 @@ impl Stored {
         Self { form: self.form, records }
     }
 
+    /// A new entry with these attributes, as it would be read.
+    pub(crate) fn written(form: Form, attributes: &[Record<'_>]) -> Self {
+        Self { form, records: Vec::new() }.after(&form.new_entry(attributes).records())
+    }
+
+    /// The same entry after these records were written.
+    pub(crate) fn after(&self, written: &[Record<'_>]) -> Self {
+        let record = |akey| {
+            let new = written.iter().rfind(|(known, _)| *known == akey).map(|(_, value)| *value);
+            Some((akey, new.or_else(|| self.record(akey))?.to_vec()))
+        };
+        Self { form: self.form, records: [akey::ATTRIBUTES].into_iter().chain(ALL).filter_map(record).collect() }
+    }
+
     /// A change of attributes that was built upon what `same` of them were: what must hold, and what to write. Attributes that
     /// share a record with a changed one are written with it, so they must be the same, too.
     pub(crate) fn change<'a>(
@@ -225,22 +274,6 @@ impl Stored {
         assert!(is_covered, "a packed record is written without a look at what is in it");
         let before = self.record(akey::ATTRIBUTES).unwrap_or(&[0; FIELDS_BYTES]);
         (self.same(same), self.form.change(before, changed))
-    }
-}
-
-#[cfg(test)]
-impl Stored {
-    /// A new entry with these attributes, as it would be read.
-    pub(crate) fn written(form: Form, attributes: &[Record<'_>]) -> Self {
-        Self::read(form, &form.new_entry(attributes).records())
-    }
-
-    /// An entry of these records, as it would be read.
-    fn read(form: Form, records: &[Record<'_>]) -> Self {
-        let akeys = [akey::ATTRIBUTES].into_iter().chain(crate::format::inode::ALL);
-        let value = |akey| records.iter().find(|(known, _)| *known == akey);
-        let records = akeys.filter_map(|akey| Some((akey, value(akey)?.1.to_vec()))).collect();
-        Self::new(form, records).expect("whole")
     }
 }
 
@@ -283,10 +316,7 @@ mod tests {
                 assert_eq!(stored.first(), b"abc");
                 let uid = 9u32.to_le_bytes();
                 let (_, changed) = stored.change(&[akey::UID], &[(akey::UID, &uid), (akey::DATA, b"")]);
-                let mut all = stored.records();
-                all.retain(|(akey, _)| changed.records().iter().all(|(changed, _)| changed != akey));
-                all.extend(changed.records());
-                let stored = Stored::read(form, &all);
+                let stored = stored.after(&changed.records());
                 assert_eq!(
                     Inode::decode(&stored).expect("whole"),
                     Some(Inode { uid: 9, ..inode }),

@@ -18,7 +18,7 @@ use crate::{
     Superblock,
     directory::{
         Place,
-        path::{Last, Walked, walk},
+        path::{Last, Walked, walk, walk_to_open},
     },
     error::shown,
     file::OpenFile,
@@ -372,8 +372,12 @@ impl<T: Store> Fs<T> {
 
     /// Opens a file.
     pub async fn open(&self, path: impl AsRef<[u8]>) -> Result<File<T>, FsError> {
-        let (parent, name, inode) = self.walk(path.as_ref(), Last::Follow).await?.existing()?;
-        parent.open_found(&name, inode).await
+        let mut walked = walk_to_open(self.root(), path.as_ref(), Last::Follow).await?;
+        if let Some(file) = walked.file.take() {
+            return Ok(file);
+        }
+        let (parent, name, inode) = walked.existing()?;
+        Ok(parent.open_found(&name, inode).await?.0)
     }
 
     /// Makes a file; there must be none of this name.

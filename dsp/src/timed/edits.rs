@@ -5,9 +5,10 @@
 use std::cell::Cell;
 
 use bumpalo::Bump;
+use daos_dsm::rpc::object::flags;
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Condition};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{Defect, boxed};
+use daos_xstream::{Defect, boxed, rpc::Status};
 
 use crate::{
     APPEND_BYTES_MAX, Changes, Directory, ExtendedAttributes, File, FileType, Fs, FsError, Inode, Kind,
@@ -22,7 +23,7 @@ use crate::{
         layout::akey,
     },
     fs::{Shared, Store},
-    timed::{in_use::is_in_use, is_not_empty, is_outdated, reserve::is_full, transaction::Transaction},
+    timed::{has_status, in_use::is_in_use, is_not_empty, is_outdated, reserve::is_full, transaction::Transaction},
 };
 
 /// A canary: an edit replaces an entry that has changed since it was seen.
@@ -35,6 +36,8 @@ pub struct Seen<T> {
     entry: Option<Read<T>>,
     /// For the next edit.
     reserved: Cell<Option<ObjectId>>,
+    /// The size of a file that its [sole writer](super::remembered) has finished, if nobody has read the entry.
+    sole_size: Option<u64>,
 }
 
 /// A part of [`Fs::edit`]. An entry that has a new name already is removed, unless another part moves it away.
@@ -136,7 +139,7 @@ impl<T: Store> Directory<T> {
     /// The same as [`look`](Self::look) finds of a free name, without a request.
     pub fn presume_free(&self, name: &[u8]) -> Result<Seen<T>, FsError> {
         check_name(name)?;
-        Ok(Seen { directory: self.clone(), name: name.to_vec(), entry: None, reserved: Cell::default() })
+        Ok(Seen { directory: self.clone(), name: name.to_vec(), entry: None, reserved: Cell::default(), sole_size: None })
     }
 
     /// The attributes of an entry with its extended ones, or `None` for a free name. A directory's times may be later.
@@ -156,11 +159,17 @@ impl<T: Store> File<T> {
     /// Ends the writing of a file from [`Directory::create_unnamed`], for [`Edit::Publish`]. The file must stay open until then.
     #[boxed]
     pub async fn finish(&self) -> Result<Seen<T>, FsError> {
-        let entry =
-            self.0.shared.read_existing(&self.0.place()?, Some(self.object()), Epoch::MAX, &ALL).await?;
+        let place = self.0.place()?;
+        // It has not been linked.
+        let is_there = |entry: &Read<T>| (entry.at.document.id(), &entry.at.dkey) == (place.document.id(), &place.dkey);
+        let sole = self.0.remembered.sole_and_whole().filter(|(entry, _)| is_there(entry));
+        let (entry, sole_size) = match sole.and_then(|(entry, size)| Some((entry.after(&[])?, size))) {
+            Some((entry, size)) => (entry, Some(size)),
+            None => (self.0.shared.read_existing(&place, Some(self.object()), Epoch::MAX, &ALL).await?, None),
+        };
         self.0.forget_writes();
         let (directory, name) = (self.0.parent(&entry.at)?, entry.at.dkey.clone());
-        Ok(Seen { directory, name, entry: Some(entry), reserved: Cell::default() })
+        Ok(Seen { directory, name, entry: Some(entry), reserved: Cell::default(), sole_size })
     }
 }
 
@@ -171,6 +180,8 @@ struct Attempt<'a, T> {
     now: u64,
     /// One of the files may be open.
     in_use: bool,
+    /// The first source has this size if nobody has read its entry, which is a condition of the first step.
+    sole: Option<(ObjectId, u64)>,
 }
 
 impl<T: Store> Attempt<'_, T> {
@@ -294,7 +305,11 @@ impl<T: Store> Attempt<'_, T> {
                 };
                 let inode = Inode { writing: false, ..changes.applied(&from.name, &entry.inode, self.now)? };
                 let array = Array::open(&shared.targets, inode.object)?;
-                if array.size(Epoch::MAX).await? > size {
+                let reached = match self.sole.filter(|(object, _)| *object == inode.object) {
+                    Some((_, reached)) => reached,
+                    None => array.size(Epoch::MAX).await?,
+                };
+                if reached > size {
                     let steps = array.steps_to_punch(size.max(shared.first_block())..ARRAY_BYTES_MAX).await?;
                     steps.iter().for_each(|step| self.transaction.add(step));
                 }
@@ -378,10 +393,12 @@ impl<T: Store> Fs<T> {
         let sources = || edits.iter().filter_map(Edit::source);
         let is_moved_away = |edit: &Edit<'_, T>| sources().any(|from| from.is(edit.target()));
         let reserved: Vec<_> = edits.iter().map(|edit| edit.target().reserved.take()).collect();
-        for in_use in [false, true] {
+        let sole = sources().next().and_then(|from| Some((from.inode()?.object, from.sole_size?)));
+        let (mut in_use, mut sole) = (false, sole.filter(|_| !adds(edits) && !deletes(edits)));
+        loop {
             let arena = Bump::new();
             let mut attempt =
-                Attempt { shared, transaction: Transaction::new(&arena), now: shared.now(), in_use };
+                Attempt { shared, transaction: Transaction::new(&arena), now: shared.now(), in_use, sole };
             sources().try_for_each(|from| attempt.take_source(from.file()?))?;
             let mut filled = Vec::with_capacity(edits.len());
             for (edit, reserved) in edits.iter().zip(&reserved) {
@@ -392,6 +409,7 @@ impl<T: Store> Fs<T> {
                 filled.push((attempt.fill_target(edit, &at, *reserved).await?, at));
             }
             let outcome = match adds(edits) {
+                false if sole.is_some() => attempt.transaction.commit_sole(&shared.targets, &[flags::UNREAD]).await,
                 true => attempt.transaction.commit_adding(&shared.targets).await,
                 false => match attempt.transaction.commit(&shared.targets).await {
                     Err(error) if is_full(&error) && deletes(edits) => {
@@ -402,7 +420,14 @@ impl<T: Store> Fs<T> {
             };
             match outcome {
                 Ok(()) => {}
-                Err(error) if is_in_use(&error) && !in_use => continue,
+                Err(error) if is_in_use(&error) && !in_use => {
+                    in_use = true;
+                    continue;
+                }
+                Err(error) if has_status(&error, Status::CHANGED) && sole.is_some() => {
+                    sole.take().and_then(|(object, _)| shared.opened(object)).inspect(|open| open.remembered.forget());
+                    continue;
+                }
                 Err(error) if is_not_empty(&error) => {
                     return Err(FsError::NotEmpty(shown(&edits[0].target().name)));
                 }

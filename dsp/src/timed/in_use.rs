@@ -11,7 +11,7 @@
 use std::rc::Rc;
 
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Condition, Document, DsrError, Punch, Record};
-use daos_types::{Epoch, ObjectId};
+use daos_types::ObjectId;
 use daos_xstream::rpc::Status;
 
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
         layout,
     },
     fs::{Shared, Store},
-    timed::{PLACE, transaction::Transaction, uses::InUse},
+    timed::{PLACE, transaction::Transaction, uses::{InUse, UseState}},
 };
 
 /// How often a file is looked for that others move all the time.
@@ -33,34 +33,37 @@ const MOVES_MAX: usize = 100;
 impl<T: Store> OpenFile<T> {
     /// Whether its use has begun, and the file was there then.
     pub(crate) fn is_protected(&self) -> bool {
-        self.in_use.borrow().is_some() && !self.may_be_gone.get()
+        self.in_use.borrow().as_ref().is_some_and(|in_use| in_use.state.get() == UseState::Held) && !self.may_be_gone.get()
     }
 
     /// Keeps others from removing the data of a file that was found. False if it has gone meanwhile.
     pub(crate) async fn begin_use(&self) -> Result<bool, FsError> {
+        Ok(self.begin_use_and_read().await?.is_some())
+    }
+
+    /// The same with `None` for false. Otherwise it returns the entry, if it has had to read it.
+    pub(crate) async fn begin_use_and_read(&self) -> Result<Option<Option<Rc<Read<T>>>>, FsError> {
         if !self.shared.tells_uses() || self.is_protected() {
-            return Ok(true);
+            return Ok(Some(None));
         }
         if !self.tell_use().await? {
-            return Ok(false);
+            return Ok(None);
         }
-        let read = async |place: &Place<T>| {
-            self.shared.read_existing(place, Some(self.object()), Epoch::MAX, akeys_without_data()).await
-        };
-        match self.wherever(read).await {
+        let found = self.entry().await;
+        match &found {
             // It was linked before the use began, so no note says where its inode is.
-            Ok(found) if found.pointer.is_some() => *self.place.borrow_mut() = Some(found.at),
+            Ok(found) if found.pointer.is_some() => *self.place.borrow_mut() = Some(found.at.clone()),
             Ok(_) => {}
             // A claim has come in between.
             Err(FsError::NotFound(_)) if self.is_protected() => {}
             Err(FsError::NotFound(_)) => {
                 self.in_use.borrow_mut().take();
-                return Ok(false);
+                return Ok(None);
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.clone()),
         }
         self.may_be_gone.set(false);
-        Ok(true)
+        Ok(Some(found.ok()))
     }
 
     /// The same under a lease of its entry, where the file cannot have gone.
@@ -175,6 +178,7 @@ impl<T: Store> Shared<T> {
         told: Option<&Place<T>>,
     ) -> Result<(), FsError> {
         if inode.file_type == FileType::File {
+            self.step_to_yield(inode.object)?.iter().for_each(|step| transaction.add(step));
             let place = told.map(encode_place);
             transaction.add(&match &place {
                 None => self.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?,
@@ -222,6 +226,7 @@ impl<T: Store> Shared<T> {
         in_use: bool,
     ) -> Result<(), FsError> {
         let inode = &entry.inode;
+        self.step_to_yield(inode.object)?.iter().for_each(|step| transaction.add(step));
         if entry.pointer.is_some() {
             transaction.remove(entry.name_at(), entry.same_name(&[]))?;
             if inode.links() > 1 {

@@ -159,6 +159,7 @@ impl<T: Store> Directory<T> {
         let (in_use, _) = shared.begin_use(inode.object).await?;
         let encoded = inode.encode();
         let mut records = encoded.records();
+        let own = records.len();
         records.extend((!xattrs.is_empty()).then_some((akey::XATTRS, &xattrs[..])));
         let written = shared.form().new_entry(&records);
         loop {
@@ -166,7 +167,7 @@ impl<T: Store> Directory<T> {
             let mut transaction = Transaction::new(&arena);
             let at = shared.keep_orphan(&mut transaction, inode.object, &written.records())?;
             match transaction.commit(&shared.targets).await {
-                Ok(()) => return Ok((File::made(shared, at, &inode, Some(in_use))?, inode)),
+                Ok(()) => return Ok((File::made_with(shared, at, (&inode, &records[own..]), Some(in_use))?, inode)),
                 Err(error) if is_outdated(&error) => {}
                 Err(error) => return Err(error.into()),
             }

@@ -7,6 +7,8 @@
 //! * A directory is there as long as its own document says so ([`ALIVE`]). Who makes something in it, sees to that in the
 //!   same transaction.
 
+use std::rc::Rc;
+
 use bumpalo::Bump;
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Document, DsrError, Record};
 use daos_types::{Epoch, ObjectId};
@@ -27,16 +29,19 @@ use crate::{
         attempts::Attempts,
         in_use::{akeys_to_move, is_in_use},
         transaction::Transaction,
-        uses::InUse,
+        uses::{InUse, UseState},
     },
 };
 
 pub(crate) mod attempts;
+mod closing;
 pub(crate) mod edits;
 pub(crate) mod file_locks;
 pub(crate) mod in_use;
 pub(crate) mod links;
 mod old_names;
+pub(crate) mod opening;
+pub(crate) mod remembered;
 pub(crate) mod rename;
 mod reserve;
 pub(crate) mod spread;
@@ -60,8 +65,21 @@ pub(crate) fn is_outdated(error: &DsrError) -> bool {
     }
 }
 
+pub(crate) fn has_status(error: &DsrError, wanted: Status) -> bool {
+    matches!(error, DsrError::Target { status, .. } if Status(*status) == wanted)
+}
+
 pub(crate) fn is_not_empty(error: &DsrError) -> bool {
-    matches!(error, DsrError::Target { status, .. } if Status(*status) == Status::NOT_EMPTY)
+    has_status(error, Status::NOT_EMPTY)
+}
+
+/// When a name counts as taken, after a transaction that adds it has found some key taken.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Taken {
+    /// When its entry was read.
+    Checked,
+    /// At once, although the folder may only have spread. The caller reads the entry next.
+    Presumed,
 }
 
 /// The flags of an entry.
@@ -106,8 +124,20 @@ impl<T: Store> Directory<T> {
         &self,
         name: &[u8],
         inode: &Inode,
+        contents: (&[Record<'_>], &[u8]),
+        manner: (Option<&InUse>, Touch),
+    ) -> Result<Place<T>, FsError> {
+        self.insert_unless_taken(name, inode, contents, manner, Taken::Checked).await
+    }
+
+    /// The same with a choice of when the name counts as taken.
+    pub(crate) async fn insert_unless_taken(
+        &self,
+        name: &[u8],
+        inode: &Inode,
         (extra, data): (&[Record<'_>], &[u8]),
         (mut in_use, touch): (Option<&InUse>, Touch),
+        taken: Taken,
     ) -> Result<Place<T>, FsError> {
         let shared = &self.shared;
         shared.check_writable()?;
@@ -138,6 +168,7 @@ impl<T: Store> Directory<T> {
             }
             if let Some(begins) = in_use {
                 let step = begins.step(shared)?;
+                begins.state.set(UseState::Held);
                 // Where one target has both, one request is enough. Otherwise the use begins first.
                 match transaction.is_at(step.at.ordinal) {
                     true => transaction.add(&step),
@@ -150,6 +181,10 @@ impl<T: Store> Directory<T> {
             match transaction.commit(&shared.targets).await {
                 Ok(()) => break at,
                 Err(error) if is_outdated(&error) => {
+                    in_use.filter(|_| error.nothing_changed()).inspect(|in_use| in_use.state.set(UseState::Void));
+                    if taken == Taken::Presumed && has_status(&error, Status::EXISTS) {
+                        return Err(FsError::Exists(shown(name)));
+                    }
                     self.check_free(name).await?;
                     attempts.note_refusal(name, &transaction, &error)?;
                 }
@@ -236,12 +271,22 @@ impl<T: Store> Shared<T> {
         // Only a cut changes the first block.
         let akeys =
             if changes.size.is_some() || !changes.xattrs.is_empty() { &ALL } else { akeys_without_data() };
-        let mut attempts = Attempts::default();
+        let is_cut = changes.size.is_some() && *changes == Changes { size: changes.size, ..Changes::default() };
+        // The cut of a marked file reads the entry, so that nobody counts as its sole writer any more.
+        let mut remembered = object
+            .and_then(|object| self.opened(object)?.remembered.entry())
+            .filter(|entry| is_cut && !entry.inode.writing);
+        let (mut attempts, mut is_first) = (Attempts::default(), true);
         loop {
-            let entry = self.read_existing(place, object, Epoch::MAX, akeys).await?;
+            let is_remembered = remembered.is_some();
+            let entry = match remembered.take() {
+                Some(entry) => entry,
+                None => Rc::new(self.read_existing(place, object, Epoch::MAX, akeys).await?),
+            };
             let after = changes.applied(&place.dkey, &entry.inode, now)?;
             let mut fields = after.fields_unlike(&entry.inode);
             let (mut same, arena) = (vec![akey::OBJECT, akey::FLAGS, akey::EXTRA], Bump::new());
+            same.extend(if is_remembered { &[akey::CTIME, akey::DATA][..] } else { &[] });
             // The version of the content is taken from it.
             same.extend(changes.modified.map(|_| akey::MTIME));
             if let Some(xattrs) = changes.xattrs_applied(&place.dkey, entry.stored.xattrs())? {
@@ -265,9 +310,18 @@ impl<T: Store> Shared<T> {
             transaction.at(&entry.at, same, Change::Set(&written.records()))?;
             if let Some(size) = changes.size.filter(|_| entry.has_array(self)) {
                 let array = Array::open(&self.targets, after.object)?;
-                let steps = array.steps_to_punch(size.max(self.first_block())..ARRAY_BYTES_MAX).await?;
+                let beyond = size.max(self.first_block())..ARRAY_BYTES_MAX;
+                let narrow = match std::mem::take(&mut is_first) && !entry.inode.writing {
+                    true => array.steps_to_punch_narrow(beyond.clone(), entry.inode.size).await?,
+                    false => None,
+                };
+                let steps = match narrow {
+                    Some(steps) => steps,
+                    None => array.steps_to_punch(beyond).await?,
+                };
                 steps.iter().for_each(|step| transaction.add(step));
             }
+            self.step_to_yield(after.object)?.iter().for_each(|step| transaction.add(step));
             if after.file_type == FileType::Directory && changes.accessed.or(changes.modified).is_some() {
                 // A directory's own times count before those of its entry.
                 let mut times = vec![(akey::CTIME, after.changed.to_le_bytes().to_vec())];
@@ -279,8 +333,10 @@ impl<T: Store> Shared<T> {
             }
             match transaction.commit(&self.targets).await {
                 Ok(()) => {
-                    if let Some(open) = self.opened(after.object).filter(|_| changes.modified.is_some()) {
-                        open.is_unchanged();
+                    if let Some(open) = self.opened(after.object) {
+                        open.remembered.forget();
+                        open.remembered.note_written(is_cut.then(|| entry.after(&written.records())).flatten());
+                        changes.modified.inspect(|_| open.is_unchanged());
                     }
                     return Ok(());
                 }

@@ -8,17 +8,20 @@
 //! * Before a process writes beyond the first block, the entry says that the array may reach further than the stored size.
 //!   It says so until the last process that has the file open has closed it.
 
-use daos_dsr::client::{Change, Condition, Record, Step};
+use std::rc::Rc;
+
+use daos_dsm::rpc::object::flags;
+use daos_dsr::client::{Change, Record, Step};
 use daos_types::Epoch;
 
 use crate::{
     FsError, Inode,
-    directory::entry::Read,
+    directory::{Place, entry::Read},
     error::shown,
     file::{FILE_BYTES_MAX, OpenFile},
     format::{inode::AKEYS, layout::akey},
     fs::Store,
-    timed::{flags_of, in_use::is_in_use, is_outdated},
+    timed::{flags_of, is_outdated},
 };
 
 /// Most bytes that come together if some of them lie in the first block of a file and others in its array.
@@ -27,20 +30,42 @@ const TOGETHER_BYTES_MAX: usize = 64 << 10;
 /// What changes whenever somebody writes, appends or cuts. A cut may leave the size as it was.
 pub(crate) const STATE: &[&[u8]] = &[akey::OBJECT, akey::SIZE, akey::FLAGS, akey::CTIME];
 
+/// The same with the first block.
+const STATE_AND_FIRST: &[&[u8]] = &[akey::OBJECT, akey::SIZE, akey::FLAGS, akey::CTIME, akey::DATA];
+
+/// Whether a change was made. False: what it was built upon has changed.
+pub(crate) fn has_held(changed: Result<(), FsError>) -> Result<bool, FsError> {
+    match changed {
+        Err(FsError::Storage(error)) if is_outdated(&error) => Ok(false),
+        changed => changed.map(|()| true),
+    }
+}
+
 impl<T: Store> OpenFile<T> {
     /// The file's entry as it is now.
-    pub(crate) async fn entry(&self) -> Result<Read<T>, FsError> {
-        self.wherever(async |place| {
+    pub(crate) async fn entry(&self) -> Result<Rc<Read<T>>, FsError> {
+        let read = async |place: &Place<T>| {
             self.shared.read_existing(place, Some(self.object()), Epoch::MAX, AKEYS).await
-        })
-        .await
+        };
+        let entry = Rc::new(self.wherever(read).await?);
+        self.remembered.note_read(&entry);
+        Ok(entry)
+    }
+
+    /// The entry on which to build a change whose conditions include [`STATE`]: the remembered one, if that is `useful`.
+    async fn basis(&self, useful: impl FnOnce(&Inode) -> bool) -> Result<Rc<Read<T>>, FsError> {
+        self.place()?;
+        match self.remembered.entry().filter(|entry| useful(&entry.inode)) {
+            Some(entry) => Ok(entry),
+            None => self.entry().await,
+        }
     }
 
     /// Attributes and first block, as they are now.
     pub(crate) async fn inode_and_first(&self) -> Result<(Inode, Vec<u8>), FsError> {
         let entry = self.entry().await?;
         let mut first = entry.stored.first().to_vec();
-        let mut inode = entry.inode;
+        let mut inode = entry.inode.clone();
         if inode.writing {
             inode.size = inode.size.max(self.array().size(Epoch::MAX).await?);
         }
@@ -52,19 +77,47 @@ impl<T: Store> OpenFile<T> {
     pub(crate) async fn try_change(
         &self,
         entry: &Read<T>,
+        change: (&[&'static [u8]], &[Record<'_>]),
+        steps: Vec<Step<'_>>,
+    ) -> Result<bool, FsError> {
+        has_held(self.change(entry, change, steps, &[]).await)
+    }
+
+    /// The same for a change that may mark the file. If it does, this handle becomes the sole writer.
+    async fn try_mark(&self, entry: &Read<T>, change: (&[&'static [u8]], &[Record<'_>])) -> Result<bool, FsError> {
+        // A handle that has written and finds no mark may have left bytes beyond the stored size.
+        let arms = !entry.inode.writing && !self.may_have_written();
+        let sole: &[u16] = if arms { &[flags::ARMS] } else { &[] };
+        let is_made = has_held(self.change(entry, change, Vec::new(), sole).await)?;
+        if is_made && arms {
+            self.remembered.begin_sole();
+        }
+        Ok(is_made)
+    }
+
+    /// Sends a change of the entry with further steps, and remembers the outcome. The first steps get the flags `sole`.
+    pub(crate) async fn change(
+        &self,
+        entry: &Read<T>,
         (same, records): (&[&'static [u8]], &[Record<'_>]),
         mut steps: Vec<Step<'_>>,
-    ) -> Result<bool, FsError> {
+        sole: &[u16],
+    ) -> Result<(), FsError> {
         let (same, written) = entry.stored.change(same, records);
         let records = written.records();
         // After the removal of old records of the entry, and before the array's steps.
         let position = steps.iter().take_while(|step| step.at.object == entry.at.document.id()).count();
         steps.insert(position, entry.at.document.step(&entry.at.dkey, same, Change::Set(&records))?);
-        match self.targets().transact(&steps).await {
-            Ok(()) => Ok(true),
-            Err(error) if is_outdated(&error) => Ok(false),
-            Err(error) => Err(error.into()),
+        steps.extend(self.shared.step_to_yield(self.object())?);
+        let made = match sole {
+            [] => self.targets().transact(&steps).await,
+            _ => self.targets().transact_sole(&steps, sole).await,
+        };
+        match made {
+            Ok(()) => self.remembered.note_written(entry.after(&records)),
+            Err(_) => self.remembered.forget(),
         }
+        Ok(made?)
     }
 
     /// Notes in the entry that the array may reach beyond the stored size. If a write `follows`, the time of modification comes with
@@ -72,16 +125,20 @@ impl<T: Store> OpenFile<T> {
     pub(crate) async fn begin_writing_timed(&self, follows: bool) -> Result<(), FsError> {
         self.use_to_write().await?;
         loop {
-            let found = self.entry().await?;
+            let found = self.basis(|inode| !inode.writing).await?;
+            if found.inode.writing {
+                return Ok(());
+            }
             let flags = flags_of(found.inode.options, true);
             // Caches that never see the mark tell by the time that the data has changed.
             let changed = found.inode.next_change(self.now()).to_le_bytes();
             let now = self.now().to_le_bytes();
             let records = [(akey::FLAGS, &flags[..]), (akey::CTIME, &changed), (akey::MTIME, &now)];
-            let records = if follows { &records[..] } else { &records[..2] };
-            if found.inode.writing
-                || self.try_change(&found, (&[akey::OBJECT, akey::FLAGS], records), Vec::new()).await?
-            {
+            let is_made = match follows {
+                true => self.try_mark(&found, (STATE, &records)).await?,
+                false => self.try_change(&found, (STATE, &records[..2]), Vec::new()).await?,
+            };
+            if is_made {
                 return Ok(());
             }
         }
@@ -107,7 +164,7 @@ impl<T: Store> OpenFile<T> {
             self.use_to_write().await?;
         }
         loop {
-            let found = self.entry().await?;
+            let found = self.basis(|_| true).await?;
             let replaces = (offset as u64) < found.inode.size && data.len() <= TOGETHER_BYTES_MAX;
             let length = if replaces { data.len() } else { head };
             let mut first = found.stored.first().to_vec();
@@ -120,78 +177,27 @@ impl<T: Store> OpenFile<T> {
             let mut records: Vec<Record<'_>> =
                 vec![(akey::DATA, &first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &changed)];
             records.extend((length < data.len()).then_some((akey::FLAGS, &flags[..])));
-            let same = [akey::OBJECT, akey::SIZE, akey::DATA];
-            let steps = match &data[head..length] {
-                [] => Vec::new(),
-                rest => self.array().steps_to_write(self.first_block(), rest).await?,
+            let change = (STATE_AND_FIRST, &records[..]);
+            let is_made = match &data[head..length] {
+                [] if length < data.len() => self.try_mark(&found, change).await?,
+                [] => self.try_change(&found, change, Vec::new()).await?,
+                rest => {
+                    let steps = self.array().steps_to_write(self.first_block(), rest).await?;
+                    self.try_change(&found, change, steps).await?
+                }
             };
-            if self.try_change(&found, (&same, &records), steps).await? {
+            if is_made {
                 return Ok(length);
             }
         }
-    }
-
-    /// Stores the time of the last change, if the file was `changed`. If this mount `ends` to write, and nobody else has the file
-    /// open, also its size, and that nobody writes any more. Then one request tells others all about it.
-    pub(crate) async fn store_size_timed(
-        &self,
-        changed: bool,
-        mut ends: bool,
-        user: u64,
-    ) -> Result<(), FsError> {
-        while changed || ends {
-            let entry = self.entry().await?;
-            let place = &entry.at;
-            if changed && !entry.inode.writing {
-                // Others took the file for closed, and its size for final: an engine that crashes forgets who has just opened it.
-                self.begin_writing_timed(false).await?;
-                continue;
-            }
-            ends &= entry.inode.writing;
-            if !changed && !ends {
-                break;
-            }
-            let time = self.time_of_writes(entry.inode.modified);
-            let (modified, flags) = (time.to_le_bytes(), flags_of(entry.inode.options, false));
-            let later = entry.inode.next_change(time).to_le_bytes();
-            let mut records: Vec<Record<'_>> = Vec::new();
-            if changed {
-                records.extend([(akey::MTIME, &modified[..]), (akey::CTIME, &later)]);
-            }
-            let (mut size, mut steps) = ([0; 8], Vec::new());
-            if ends {
-                let reached = self.array().size(Epoch::MAX).await?;
-                size = entry.inode.size.max(reached).to_le_bytes();
-                let alone = vec![Condition::Unused(user)];
-                steps.push(self.shared.step_for_users(self.object(), alone, Change::Nothing)?);
-            }
-            if ends {
-                records.extend([(akey::SIZE, &size[..]), (akey::FLAGS, &flags)]);
-            }
-            let (same, written) = entry.stored.change(STATE, &records);
-            let records = written.records();
-            steps.insert(0, place.document.step(&place.dkey, same, Change::Set(&records))?);
-            match self.targets().transact(&steps).await {
-                Ok(()) => {
-                    self.set_marked(!ends && entry.inode.writing);
-                    return Ok(());
-                }
-                Err(error) if is_in_use(&error) => {
-                    self.set_marked(true);
-                    ends = false;
-                }
-                Err(error) if is_outdated(&error) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
     }
 
     /// Writes the bytes where the file ends, and tells where that was.
     pub(crate) async fn append_timed(&self, data: &[u8]) -> Result<u64, FsError> {
         let first_block = self.first_block();
         loop {
-            let found = self.entry().await?;
+            // A stale size must not refuse the append.
+            let found = self.basis(|inode| !inode.writing && inode.size + data.len() as u64 <= FILE_BYTES_MAX).await?;
             let (place, entry) = (&found.at, &found);
             let offset = match entry.inode.writing {
                 true => entry.inode.size.max(self.array().size(Epoch::MAX).await?),

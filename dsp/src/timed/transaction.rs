@@ -71,6 +71,11 @@ impl<'a> Transaction<'a> {
         targets.transact(&steps).await
     }
 
+    /// Commits with [flags](daos_dsm::rpc::object::flags::SOLE) for the first steps.
+    pub(crate) async fn commit_sole(&self, targets: &impl TargetObjects, sole: &[u16]) -> Result<(), DsrError> {
+        targets.transact_sole(&self.steps, sole).await
+    }
+
     pub(crate) async fn commit_adding(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
         targets.transact_adding(&self.steps).await
     }

@@ -24,12 +24,32 @@ use crate::{
 
 /// Uses, each with its number.
 type Ended = Vec<(ObjectId, u64)>;
+/// The same for uses that no handle has had.
+type Abandoned = Vec<(ObjectAddress, u64)>;
+
+/// In place of the number of a use that is [void](UseState::Void).
+const UNTOLD: u64 = 0;
+
+/// ```text
+/// Held ◄──► Ending ──► Void
+///   └◄────────────────►┘ while the transaction that begins it is refused
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UseState {
+    /// Its target may know of it.
+    Held,
+    /// A transaction that ends it is on its way. Nothing new rests on it.
+    Ending,
+    /// Its target does not know of it, so there is nothing to tell.
+    Void,
+}
 
 /// A file that this mount uses, until this is dropped.
 pub(crate) struct InUse {
     object: ObjectId,
     /// Names the use among all others.
     pub(crate) number: u64,
+    pub(crate) state: Cell<UseState>,
     ended: Rc<RefCell<Ended>>,
 }
 
@@ -53,15 +73,40 @@ impl InUse {
 
 impl Drop for InUse {
     fn drop(&mut self) {
-        self.ended.borrow_mut().push((self.object, self.number));
+        let number = if self.state.get() == UseState::Void { UNTOLD } else { self.number };
+        self.ended.borrow_mut().push((self.object, number));
     }
 }
 
-/// What a target is to hear.
-#[derive(Default)]
-struct Outbox {
-    ended: Ended,
-    is_telling: bool,
+/// A use that a request to open may have begun, and that no handle has. It ends when this is dropped.
+pub(crate) struct Unadopted {
+    /// The vpool that was asked. Its object is the folder until the reply names the file.
+    at: ObjectAddress,
+    number: u64,
+    abandoned: Option<Rc<RefCell<Abandoned>>>,
+}
+
+impl Unadopted {
+    /// The reply says that the use is of this object, or that none has begun.
+    pub(crate) fn turns_out(mut self, used: Option<ObjectId>) -> Option<Self> {
+        let Some(object) = used else {
+            self.abandoned = None;
+            return None;
+        };
+        self.at.object = object;
+        Some(self)
+    }
+
+    /// Whether it is a use of this object, at this vpool.
+    pub(crate) fn is_at(&self, home: ObjectAddress) -> bool {
+        (self.at.ordinal, self.at.object) == (home.ordinal, home.object)
+    }
+}
+
+impl Drop for Unadopted {
+    fn drop(&mut self) {
+        self.abandoned.iter().for_each(|abandoned| abandoned.borrow_mut().push((self.at, self.number)));
+    }
 }
 
 /// The files that a mount uses.
@@ -71,8 +116,9 @@ pub(crate) struct Uses {
     known: RefCell<BTreeMap<ObjectId, Weak<InUse>>>,
     /// Not sorted by target yet.
     ended: Rc<RefCell<Ended>>,
-    /// By ordinal of the target.
-    outboxes: RefCell<BTreeMap<u32, Outbox>>,
+    abandoned: Rc<RefCell<Abandoned>>,
+    /// By ordinal of the target, for as long as a task tells it.
+    outboxes: RefCell<BTreeMap<u32, Ended>>,
     /// Requests have left, or were answered.
     told: Notify,
     count: Cell<u64>,
@@ -81,7 +127,7 @@ pub(crate) struct Uses {
 impl Uses {
     /// The use of a file that lasts already.
     pub(crate) fn of(&self, object: ObjectId) -> Option<Rc<InUse>> {
-        self.known.borrow().get(&object).and_then(Weak::upgrade)
+        self.known.borrow().get(&object).and_then(Weak::upgrade).filter(|known| known.state.get() == UseState::Held)
     }
 
     /// Makes a use that ends when it is dropped. Its target has to be told that it begins.
@@ -89,9 +135,29 @@ impl Uses {
         if let Some(known) = self.of(object) {
             return known;
         }
+        self.keep(object, self.next_number(random))
+    }
+
+    /// A number for a use or a promise.
+    pub(crate) fn next_number(&self, random: u64) -> u64 {
         self.count.set(self.count.get() + 1);
-        let number = random.wrapping_add(self.count.get()).max(1);
-        let new = Rc::new(InUse { object, number, ended: self.ended.clone() });
+        random.wrapping_add(self.count.get()).max(1)
+    }
+
+    /// A request to open an entry at `at` is about to begin a use of this number.
+    pub(crate) fn expect(&self, at: ObjectAddress, number: u64) -> Unadopted {
+        Unadopted { at, number, abandoned: Some(self.abandoned.clone()) }
+    }
+
+    /// Makes that use this mount's use of its file.
+    pub(crate) fn adopt(&self, mut used: Unadopted) -> Rc<InUse> {
+        assert!(self.of(used.at.object).is_none(), "a mount has two uses of one file");
+        used.abandoned = None;
+        self.keep(used.at.object, used.number)
+    }
+
+    fn keep(&self, object: ObjectId, number: u64) -> Rc<InUse> {
+        let new = Rc::new(InUse { object, number, state: Cell::new(UseState::Held), ended: self.ended.clone() });
         self.known.borrow_mut().insert(object, Rc::downgrade(&new));
         new
     }
@@ -107,21 +173,23 @@ impl Uses {
     }
 
     fn has_to_be_sent(&self, object: ObjectId) -> bool {
-        self.outboxes.borrow().values().any(|outbox| outbox.ended.iter().any(|(other, _)| *other == object))
+        self.outboxes.borrow().values().any(|outbox| outbox.iter().any(|(other, _)| *other == object))
     }
 
     /// What the next request tells a target. If that is nothing, no task tells it any more.
     fn next_for(&self, target: u32) -> Ended {
         let mut outboxes = self.outboxes.borrow_mut();
-        let outbox = outboxes.entry(target).or_default();
-        outbox.is_telling = !outbox.ended.is_empty();
-        std::mem::take(&mut outbox.ended)
+        let ended = outboxes.get_mut(&target).map(std::mem::take).unwrap_or_default();
+        if ended.is_empty() {
+            outboxes.remove(&target);
+        }
+        ended
     }
 }
 
 impl<T: Store> Shared<T> {
     /// The vpool that knows the uses of a file.
-    fn home_of(&self, file: ObjectId) -> Result<ObjectAddress, FsError> {
+    pub(crate) fn home_of(&self, file: ObjectId) -> Result<ObjectAddress, FsError> {
         Ok(match layout::number_and_home(file) {
             (_, Some(ordinal)) => {
                 let placement = self.targets.placement();
@@ -148,23 +216,45 @@ impl<T: Store> Shared<T> {
     /// Has targets told of what was closed. What they do not hear they find out when the container is closed.
     pub(crate) fn end_uses_soon(self: &Rc<Self>) {
         for (object, number) in self.uses.ended.take() {
-            match self.home_of(object) {
-                Ok(home) => {
-                    let mut outboxes = self.uses.outboxes.borrow_mut();
-                    outboxes.entry(home.ordinal).or_default().ended.push((object, number));
-                }
-                // A target that was lost knows no users any more.
-                Err(_) => self.forget_closed(object),
+            // A target that was lost knows no users any more.
+            let Some(home) = self.home_of(object).ok().filter(|_| number != UNTOLD) else {
+                self.forget_closed(object);
+                self.uses.told.notify_all();
+                continue;
+            };
+            let is_idle = !self.uses.outboxes.borrow().contains_key(&home.ordinal);
+            self.uses.outboxes.borrow_mut().entry(home.ordinal).or_default().push((object, number));
+            if is_idle {
+                let shared = self.clone();
+                self.targets.spawn(async move { shared.tell(home.ordinal).await });
             }
         }
-        let idle = |(target, outbox): (&u32, &mut Outbox)| {
-            let begins = !outbox.ended.is_empty() && !std::mem::replace(&mut outbox.is_telling, true);
-            begins.then_some(*target)
-        };
-        let idle: Vec<u32> = self.uses.outboxes.borrow_mut().iter_mut().filter_map(idle).collect();
-        for target in idle {
+        for (at, number) in self.uses.abandoned.take() {
             let shared = self.clone();
-            self.targets.spawn(async move { shared.tell(target).await });
+            self.targets.spawn(async move { drop(shared.end_at(at, number).await) });
+        }
+    }
+
+    /// Ends a use that no handle needs, and returns when its target knows.
+    pub(crate) async fn end_unadopted(&self, used: Unadopted) -> Result<(), FsError> {
+        self.end_at(used.at, used.number).await?;
+        drop(used.turns_out(None));
+        Ok(())
+    }
+
+    #[boxed]
+    async fn end_at(&self, at: ObjectAddress, number: u64) -> Result<(), DsrError> {
+        // An entry was opened in a vpool that the map of that time had, or not at all.
+        loop {
+            let placement = self.targets.placement();
+            if at.ordinal as usize >= placement.targets().len() {
+                return Ok(());
+            }
+            let at = ObjectAddress { map_version: placement.map_version(), ..at };
+            match self.targets.end_uses(at, &[(at.object, number)]).await {
+                Err(DsrError::StaleMap { .. }) => {}
+                ended => return ended,
+            }
         }
     }
 

@@ -221,6 +221,19 @@ impl<T: TargetObjects> Array<T> {
         Ok(steps)
     }
 
+    /// The same without a request, for a dynamic array that is thought to end at `end`, within its first shard. `None` for other arrays.
+    #[boxed]
+    #[doc(hidden)]
+    pub async fn steps_to_punch_narrow(&self, range: Range<u64>, end: u64) -> Result<Option<Vec<Step<'_>>>, DsrError> {
+        self.0.learn_layout().await?;
+        if !self.0.grows() || self.0.striping().width_before(end) > 1 {
+            return Ok(None);
+        }
+        let mut steps = self.0.steps_to_punch([0], Punch::Range(range.start, range.end))?;
+        steps.extend(self.1.step_to_stay(&self.0, 1, range.end)?);
+        Ok(Some(steps))
+    }
+
     /// Where there is data at `epoch`, from the beginning of a range up to where the answer ends. Neighbours are joined.
     #[boxed]
     pub async fn places(&self, epoch: Epoch, range: Range<u64>) -> Result<(Vec<Range<u64>>, u64), DsrError> {

@@ -3,9 +3,12 @@
 use std::{future::Future, ops::Range, rc::Rc};
 
 use bytes::Bytes;
-use daos_dsm::client::{ObjectAddress, StagedWrite};
+use daos_dsm::{
+    client::{ObjectAddress, OpenedEntry, StagedWrite},
+    rpc::object::{Open, flags},
+};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{Bug, IoBuffer};
+use daos_xstream::{Bug, IoBuffer, Time, rpc::Status};
 
 use super::DsrError;
 use crate::placement::Placement;
@@ -355,6 +358,36 @@ pub trait TargetObjects: Clone + 'static {
     /// Uses an object from now on, as the user of this number (random, not 0), until [the end](Self::end_uses) or until the
     /// container handle is closed. Returns what others have [noted](Change::Note) for its users. Only in timed containers.
     fn begin_use(&self, at: ObjectAddress, user: u64) -> impl Future<Output = Result<Vec<u8>, DsrError>>;
+
+    /// See [`ObjectIo::open_entry`](daos_dsm::client::ObjectIo::open_entry).
+    #[doc(hidden)]
+    fn open_entry(
+        &self,
+        _at: ObjectAddress,
+        _dkey: &[u8],
+        _akeys: &[&[u8]],
+        _open: Open,
+    ) -> impl Future<Output = Result<OpenedEntry, DsrError>> {
+        async { Ok(OpenedEntry::default()) }
+    }
+
+    /// Whether a promise of [`open_entry`](Self::open_entry) that ends at `until` still holds.
+    #[doc(hidden)]
+    fn is_before(&self, _until: Time) -> bool {
+        false
+    }
+
+    /// See [`ObjectIo::transact_sole`](daos_dsm::client::ObjectIo::transact_sole). Each step is one part.
+    #[doc(hidden)]
+    fn transact_sole(&self, steps: &[Step<'_>], sole: &[u16]) -> impl Future<Output = Result<(), DsrError>> {
+        async move {
+            if sole.iter().any(|sole| sole & !flags::ARMS != 0) {
+                let message = "these targets do not know who has read an entry".to_owned();
+                return Err(DsrError::Target { status: Status::CHANGED.0, message, in_doubt: false });
+            }
+            self.transact(steps).await
+        }
+    }
 
     /// Uses some objects no more, all of which the target of `at` serves. Each comes with its user's number.
     fn end_uses(

@@ -122,6 +122,18 @@ impl TransactPart<'_> {
         used.map(move |record| UseOf { object, user: record.offset })
     }
 
+    /// The users that its conditions `Unused` except.
+    pub fn excepted(&self) -> impl Iterator<Item = UseOf> + '_ {
+        let object = self.request.object();
+        let unused = self.request.records().filter(|record| record.kind == RecordKind::Unused);
+        unused.filter(|record| record.offset != 0).map(move |record| UseOf { object, user: record.offset })
+    }
+
+    /// The uses that [end](flags::ENDS_USE) with it.
+    pub fn ended_uses(&self) -> impl Iterator<Item = UseOf> + '_ {
+        self.excepted().take(if self.request.has(flags::ENDS_USE) { usize::MAX } else { 0 })
+    }
+
     /// The note that it leaves.
     pub fn note(&self) -> Option<Note<'_>> {
         self.request.records().find_map(|record| Note::of(&record))
@@ -226,6 +238,17 @@ pub fn flag_parts(mut parts: &mut [u8], is_gathered: bool) {
         && let Some((body, after)) = rest.split_at_mut_checked(header.length.get() as usize)
     {
         super::set_gathered(body, is_gathered);
+        parts = after;
+    }
+}
+
+/// Adds flags to the first parts of a transaction, one value to each.
+pub(crate) fn add_flags(mut parts: &mut [u8], added: &[u16]) {
+    for added in added {
+        let (header, rest) = PartHeader::mut_from_prefix(parts).expect("each value has a part");
+        let (body, after) = rest.split_at_mut(header.length.get() as usize);
+        let (header, _) = super::ObjectHeader::mut_from_prefix(body).expect("a part has a header");
+        header.flags.set(header.flags.get() | added);
         parts = after;
     }
 }

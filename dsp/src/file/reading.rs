@@ -1,0 +1,211 @@
+//! Reads of an open file: its entry beside its array, or the array alone under a [promise](crate::timed::opening).
+
+use daos_dsr::client::{DsrError, Extent, ExtentKind, ReadOutcome};
+use daos_types::Epoch;
+use daos_xstream::{IoBuffer, both, boxed};
+
+use super::{Content, FILE_BYTES_MAX, File, OpenFile};
+use crate::{
+    FsError,
+    format::inode::{AKEYS, akeys_without_data},
+    fs::Store,
+};
+
+/// What a read has found.
+struct Seen {
+    /// Bytes of the room that lie within the file.
+    within: usize,
+    /// Some of these hold no data.
+    has_gap: bool,
+    /// The entry has changed since the last look. A mount may have stored what it had gathered after the array was read.
+    is_new: bool,
+}
+
+/// When a read asks for the entry.
+#[derive(Clone, Copy)]
+enum EntryRead {
+    /// Beside the array.
+    Beside,
+    /// After the array. An entry goes before its data, so a gap in a file that is still there is a hole.
+    After,
+}
+
+/// Fills `head` from a first block at `offset`. Returns how many of its bytes are stored; the rest is zero.
+fn copy_first(first: &[u8], offset: u64, head: &mut [u8]) -> usize {
+    let stored = first.get(offset as usize..).unwrap_or_default();
+    let stored = &stored[..stored.len().min(head.len())];
+    head[..stored.len()].copy_from_slice(stored);
+    head[stored.len()..].fill(0);
+    stored.len()
+}
+
+impl<T: Store> File<T> {
+    /// Fills the buffer's bytes in use from `offset`; returns how many of them lie within the file. Bytes that do not, and
+    /// gaps, become zero.
+    #[boxed]
+    pub async fn read(&self, offset: u64, mut room: IoBuffer) -> (IoBuffer, Result<usize, FsError>) {
+        if let Some(within) = self.0.read_from_memory(offset, &mut room) {
+            return (room, Ok(within));
+        }
+        let (room, seen) = self.0.look(offset, room, EntryRead::Beside).await;
+        match seen {
+            // What was a gap when its target was asked may be written by the time that the size was.
+            Ok(seen) if (seen.has_gap || seen.is_new) && self.0.shared.tells_uses() => {
+                let (mut room, again) = self.0.look(offset, room, EntryRead::After).await;
+                let within = again.map(|again| again.within.min(seen.within));
+                if let Ok(within) = within {
+                    room.as_mut_slice()[within..].fill(0);
+                }
+                (room, within)
+            }
+            seen => (room, seen.map(|seen| seen.within)),
+        }
+    }
+
+    /// Fills the buffer from `offset`, a place beyond the first block that the caller knows to lie within the file: one
+    /// request per cell, and nothing is asked about the size. In a timed container the entry is read too, so that a mount stores what it has gathered.
+    #[boxed]
+    pub async fn read_chunk(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
+        debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
+        let (file, epoch) = (&self.0, self.0.shared.read_epoch());
+        if !file.shared.tells_uses() {
+            let (room, result) = file.array.read(epoch, offset, room).await;
+            return (room, result.map(drop).map_err(FsError::from));
+        }
+        let before = file.changed.get();
+        let is_new = async || match file.content_now(epoch, akeys_without_data()).await {
+            Err(error) if file.was_left_behind(&error) => Ok(false),
+            content => content.map(|content| file.note_change(before, &content)),
+        };
+        let (room, read) = match both(file.array.read(epoch, offset, room), is_new()).await {
+            ((room, _), Err(error)) => return (room, Err(error)),
+            ((room, _), Ok(true)) => file.array.read(epoch, offset, room).await,
+            (read, Ok(false)) => read,
+        };
+        let checked = match read {
+            // See `EntryRead::After`.
+            Ok(read) if read.extents.iter().any(|extent| extent.kind != ExtentKind::Data) => {
+                is_new().await.map(drop)
+            }
+            read => read.map(drop).map_err(FsError::from),
+        };
+        (room, checked)
+    }
+}
+
+impl<T: Store> OpenFile<T> {
+    /// Makes a read that needs nothing but a promised entry. Returns how many bytes lie within the file.
+    fn read_from_memory(&self, offset: u64, room: &mut IoBuffer) -> Option<usize> {
+        let promise = self.promise().filter(|_| offset <= FILE_BYTES_MAX - room.len() as u64)?;
+        let (inode, end) = (&promise.entry.inode, offset + room.len() as u64);
+        let within = inode.size.saturating_sub(offset).min(room.len() as u64);
+        let knows_end = !inode.writing || end <= inode.size;
+        if !knows_end || within > 0 && !(promise.has_first && offset + within <= self.first_block()) {
+            return None;
+        }
+        self.is_marked.set(self.is_marked.get() || inode.writing);
+        let (head, rest) = room.as_mut_slice().split_at_mut(within as usize);
+        copy_first(promise.entry.stored.first(), offset, head);
+        rest.fill(0);
+        Some(head.len())
+    }
+
+    /// Reads what of a range lies in the array, behind the first `head` bytes of the room.
+    async fn read_array(
+        &self,
+        (offset, head): (u64, usize),
+        mut room: IoBuffer,
+    ) -> (IoBuffer, Result<Option<ReadOutcome>, DsrError>) {
+        let epoch = self.shared.read_epoch();
+        if head == 0 {
+            let (room, read) = self.array.read(epoch, offset, room).await;
+            (room, read.map(Some))
+        } else if head < room.len() {
+            // The array's part needs a buffer of its own if it does not begin with the room.
+            let tail = IoBuffer::for_overwrite(room.len() - head);
+            let (tail, read) = self.array.read(epoch, self.first_block(), tail).await;
+            room.as_mut_slice()[head..].copy_from_slice(tail.as_slice());
+            (room, read.map(Some))
+        } else {
+            (room, Ok(None))
+        }
+    }
+
+    /// What the entry says now. It may bring a promise for the next reads.
+    async fn content_to_read(&self, has_head: bool) -> Result<Content, FsError> {
+        let akeys = if has_head { AKEYS } else { akeys_without_data() };
+        match self.entry_with_promise(akeys).await? {
+            Some(entry) => Ok(Content::of(&entry, has_head)),
+            None => self.content_now(self.shared.read_epoch(), akeys).await,
+        }
+    }
+
+    /// Reads once: the entry, and what of the range lies in the array.
+    async fn look(&self, offset: u64, room: IoBuffer, when: EntryRead) -> (IoBuffer, Result<Seen, FsError>) {
+        if offset > FILE_BYTES_MAX - room.len() as u64 {
+            return (room, Err(FsError::TooLarge("a read".to_owned())));
+        }
+        let end = offset + room.len() as u64;
+        let head = self.first_block().saturating_sub(offset).min(room.len() as u64) as usize;
+        let mut promise = self.promise().filter(|promise| promise.has_first || head == 0);
+        let before = promise.as_ref().map_or(self.changed.get(), |promise| promise.entry.inode.changed);
+        let (data, content) = (self.read_array((offset, head), room), self.content_to_read(head > 0));
+        let ((mut room, read), content) = match when {
+            EntryRead::Beside if promise.is_none() => both(data, content).await,
+            _ => {
+                let data = data.await;
+                promise = promise.filter(|promise| self.holds(promise));
+                match &promise {
+                    Some(promise) => (data, Ok(Content::of(&promise.entry, head > 0))),
+                    None => (data, content.await),
+                }
+            }
+        };
+        let (read, content) = match (read, content) {
+            (Ok(read), Ok(content)) => (read, content),
+            (Err(error), _) => return (room, Err(error.into())),
+            (_, Err(error)) => return (room, Err(error)),
+        };
+        let stored = copy_first(&content.first, offset, &mut room.as_mut_slice()[..head]);
+        self.is_marked.set(self.is_marked.get() || content.writing);
+        let gaps = || read.iter().flat_map(|read| &read.extents).filter(|extent| extent.kind != ExtentKind::Data);
+        // A marked file reaches as far as its array. The first block of another entry than before may be that of a cut file.
+        let is_filled = read.is_some() && gaps().next().is_none() && (head == 0 || content.changed == before);
+        let size = match content.writing && is_filled && !room.is_empty() {
+            true => Ok(content.size.max(end)),
+            // The stored size may lag behind the array, but is never beyond the file's end.
+            false if end <= content.size => Ok(content.size),
+            false => self.exact_size(&content).await,
+        };
+        let size = match size {
+            Ok(size) => size,
+            Err(error) => return (room, Err(error)),
+        };
+        let within = size.saturating_sub(offset).min(room.len() as u64) as usize;
+        if within < room.len()
+            && let Err(error) = self.check_end(&content).await
+        {
+            return (room, Err(error));
+        }
+        room.as_mut_slice()[within..].fill(0);
+        // Nobody has written to an unmarked file while its promise held, so its gaps are holes.
+        let has_gap = (promise.is_none() || content.writing)
+            && (stored < head.min(within) || gaps().any(|gap: &Extent| gap.range.start < size));
+        let is_new = self.note_change(before, &content) && read.is_some();
+        (room, Ok(Seen { within, has_gap, is_new }))
+    }
+
+    /// Whether the entry has changed since it had the time `before`.
+    fn note_change(&self, before: u64, content: &Content) -> bool {
+        self.changed.set(content.changed);
+        content.changed != before
+    }
+
+    /// Fails if the end that the array has told may be that of a removed file. See [`EntryRead::After`].
+    pub(super) async fn check_end(&self, content: &Content) -> Result<(), FsError> {
+        if content.writing && self.shared.tells_uses() {
+            Box::pin(self.content_now(Epoch::MAX, akeys_without_data())).await?;
+        }
+        Ok(())
+    }
+}
