@@ -136,11 +136,15 @@ impl Shared {
         })
     }
 
-    /// Whether another user's open succeeds in time, and the snapshot after that open.
+    /// Whether another user's quick orders succeed in time, and the snapshot after them.
     fn serves_bob(&self) -> (bool, bool) {
         self.run(BOB, async |service, env| {
             let clock = env.clock();
-            let Ok(handle) = timeout(clock, clock.now() + SOON, open(&service, BOB)).await else {
+            let counted = async {
+                let handle = open(&service, BOB).await;
+                handle.query_with_space().await.map(|_| handle)
+            };
+            let Ok(Ok(handle)) = timeout(clock, clock.now() + SOON, counted).await else {
                 return (false, false);
             };
             let taken = timeout(clock, clock.now() + SOON, handle.snapshot_create(EPOCH_NOW)).await;
