@@ -89,6 +89,8 @@ pub struct Responder<E: Env> {
     map_version: Cell<u32>,
     opcode: Opcode,
     answered: bool,
+    /// See [`count_as_poll`](Self::count_as_poll).
+    is_poll: bool,
     /// See [`doubt_failures_once`](Self::doubt_failures_once).
     is_withdrawn: Option<Rc<Cell<bool>>>,
     /// See [`weigh`](Self::weigh).
@@ -118,6 +120,7 @@ impl<E: Env> Responder<E> {
             map_version: Cell::new(0),
             opcode: header.opcode(),
             answered: false,
+            is_poll: false,
             is_withdrawn: None,
             load: None,
             weight: 0,
@@ -136,6 +139,22 @@ impl<E: Env> Responder<E> {
         if let Some(load) = &self.load {
             load.remove(self.weight, self.endpoint.env.clock().recent());
         }
+    }
+
+    /// Moves a request that only waits for news to a place for long polls, if one is free. It still counts for its connection.
+    pub fn count_as_poll(&mut self) {
+        let user = &self.endpoint.client(&self.peer).user;
+        if !self.is_poll && self.endpoint.shares.begin_poll(user) {
+            self.is_poll = true;
+            user.requests_open.update(|open| open - 1);
+            self.endpoint.requests_open.update(|open| open - 1);
+        }
+    }
+
+    #[cold]
+    fn end_poll(&self) {
+        self.peer.requests_open.update(|open| open - 1);
+        self.endpoint.shares.end_poll(&self.endpoint.client(&self.peer).user);
     }
 
     /// Once the flag is set, a failure is answered as [`Status::TIMED_OUT`]: the caller repeats the request, and another server knows
@@ -252,8 +271,12 @@ impl<E: Env> Responder<E> {
 impl<E: Env> Drop for Responder<E> {
     fn drop(&mut self) {
         self.leave_load();
-        for open in self.endpoint.request_counts(&self.peer) {
-            open.set(open.get() - 1);
+        if self.is_poll {
+            self.end_poll();
+        } else {
+            for open in self.endpoint.request_counts(&self.peer) {
+                open.set(open.get() - 1);
+            }
         }
         if !self.answered {
             count(&self.endpoint.counters.requests_unanswered);

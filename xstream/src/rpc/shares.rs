@@ -11,6 +11,7 @@
 //! * Every queue is first come, first served, so small transfers never starve a large one.
 //! * Room is taken in the order of the diagram, so no two requests wait for each other.
 //! * Taking room that is free allocates nothing.
+//! * Long polls have places of their own, so idle clients take none from requests. One user has at most three quarters of them.
 
 use std::{
     cell::{Cell, RefCell},
@@ -23,6 +24,9 @@ use crate::{
     Either, race,
     sync::{Budget, Share},
 };
+
+/// Places for long polls, for each place for requests. A poll holds little memory, and no work.
+const POLLS_PER_REQUEST: u32 = 8;
 
 /// The right to hold memory for a bulk transfer, until it is dropped. Connections, users and the endpoint each have a limit.
 #[must_use = "the memory is to be given back after this, not before"]
@@ -83,6 +87,7 @@ impl Tier {
 pub(super) struct User {
     /// Requests that are being served.
     pub requests_open: Cell<u32>,
+    polls_open: Cell<u32>,
     bulk: Tier,
     ticket: Rc<Budget>,
 }
@@ -102,6 +107,8 @@ pub(super) struct Shares {
     bytes_max: u64,
     bytes_per_user_max: u64,
     bytes_per_peer_max: u64,
+    polls_open: Cell<u32>,
+    polls_max: u32,
     /// A user lives as long as a connection or a request refers to it, so reconnecting gains nothing.
     users: RefCell<BTreeMap<u32, Weak<User>>>,
 }
@@ -113,6 +120,8 @@ impl Shares {
             bytes_max: config.bulk_bytes_max,
             bytes_per_user_max: EndpointConfig::BULK_BYTES_PER_USER_MAX,
             bytes_per_peer_max: config.bulk_bytes_per_peer_max,
+            polls_open: Cell::new(0),
+            polls_max: config.requests_max.saturating_mul(POLLS_PER_REQUEST),
             users: RefCell::default(),
         }
     }
@@ -136,7 +145,24 @@ impl Shares {
     fn new_user(&self) -> Rc<User> {
         // One user often runs many processes, so most of a user's memory is reserve.
         let bulk = Tier::new(self.bytes_per_user_max, self.bytes_per_user_max / 4 * 3);
-        Rc::new(User { requests_open: Cell::new(0), bulk, ticket: Budget::new(1) })
+        Rc::new(User { requests_open: Cell::new(0), polls_open: Cell::new(0), bulk, ticket: Budget::new(1) })
+    }
+
+    /// Takes a place for a long poll, if one is free.
+    pub fn begin_poll(&self, user: &User) -> bool {
+        let is_free =
+            self.polls_open.get() < self.polls_max && user.polls_open.get() < self.polls_max / 4 * 3;
+        if is_free {
+            self.polls_open.update(|open| open + 1);
+            user.polls_open.update(|open| open + 1);
+        }
+        is_free
+    }
+
+    /// Gives that place back.
+    pub fn end_poll(&self, user: &User) {
+        self.polls_open.update(|open| open - 1);
+        user.polls_open.update(|open| open - 1);
     }
 
     /// Bytes that bulk transfers hold.

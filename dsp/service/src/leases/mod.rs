@@ -16,7 +16,7 @@ use daos_dsp::{
     lease_wire::{Claim, Mode, POLL, Reply, Request, Verb},
 };
 use daos_xstream::{
-    Bug, Class, Clock, Env, Rng, Spawn, Time,
+    Bug, Class, Clock, Defect, Env, Rng, Spawn, Time,
     rpc::{Responder, Status},
     sync::Notify,
     timeout,
@@ -26,6 +26,9 @@ use uuid::Uuid;
 mod table;
 
 use table::{Action, Holder, Table};
+
+/// Canary: polls take places for requests.
+const COUNTED_POLL: Defect = Defect::Named("counted-poll");
 
 /// How often the table is looked at while a lease or a session is waited for, and otherwise.
 const TICK_BUSY: Duration = Duration::from_millis(20);
@@ -44,6 +47,8 @@ struct Leases<E: Env> {
     table: RefCell<Table>,
     /// Sessions whose record on media allows write leases.
     writers: RefCell<BTreeSet<(Holder, u64)>>,
+    /// Sessions with a poll that takes no place for requests. Each has one at most.
+    polling: RefCell<BTreeSet<Holder>>,
     /// A lease was recalled, or a session has begun.
     news: Notify,
     /// A lease or a session has ended, or a mount has reclaimed.
@@ -63,8 +68,9 @@ impl<E: Env> Leases<E> {
                 env.clock().now(),
             );
         }
-        let (opening, (writers, news, opened)) = (env.rng().next_u64(), Default::default());
-        let leases = Rc::new(Self { host, opening, table: RefCell::new(table), writers, news, opened });
+        let (opening, (writers, polling, news, opened)) = (env.rng().next_u64(), Default::default());
+        let leases =
+            Rc::new(Self { host, opening, table: RefCell::new(table), writers, polling, news, opened });
         leases.spawn("end leases", |leases| async move { leases.tend().await });
         leases
     }
@@ -207,6 +213,14 @@ impl<E: Env> Leases<E> {
         })
     }
 
+    /// Whether a request is the one poll that its session may have apart from its user's requests.
+    fn begin_poll(&self, holder: Holder, request: &Request) -> bool {
+        matches!(request.verb, Verb::Poll { .. })
+            && self.table.borrow().refusal(holder, request.session, self.opening).is_none()
+            && !self.host.env().has_defect(COUNTED_POLL)
+            && self.polling.borrow_mut().insert(holder)
+    }
+
     async fn poll(&self, holder: Holder, session: u64, seen: u64, waits: bool) -> Result<Reply, Refusal> {
         self.table.borrow_mut().hear(holder, seen, self.now());
         let until_recalled = async {
@@ -245,12 +259,16 @@ impl<E: Env> Gate<E> for Leases<E> {
         &self.opened
     }
 
-    fn call(self: Rc<Self>, handle: &Handle<E>, body: &[u8], responder: Responder<E>) {
+    fn call(self: Rc<Self>, handle: &Handle<E>, body: &[u8], mut responder: Responder<E>) {
         let Ok(request) = postcard::from_bytes::<Request>(body) else {
             return responder.fail(Status::INVALID, "no request about leases");
         };
         let (holder, may_write) =
             ((handle.container_uuid(), handle.uuid), handle.capabilities.permits(Capabilities::WRITE));
+        let is_poll = self.begin_poll(holder, &request);
+        if is_poll {
+            responder.count_as_poll();
+        }
         self.host.env().clone().scheduler().spawn(Class::Foreground, "leases", async move {
             let answer = async {
                 match self.host.is_in_service() {
@@ -258,7 +276,11 @@ impl<E: Env> Gate<E> for Leases<E> {
                     false => Err(Refusal::new(Status::TRY_AGAIN, "the vpool does not serve at the moment")),
                 }
             };
-            match self.host.run(answer).await {
+            let answer = self.host.run(answer).await;
+            if is_poll {
+                self.polling.borrow_mut().remove(&holder);
+            }
+            match answer {
                 Ok(reply) => responder.reply(&[&postcard::to_stdvec(&reply).expect("plain data")]),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
             }
