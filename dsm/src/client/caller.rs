@@ -27,8 +27,10 @@ use crate::{
     },
 };
 
+pub(super) mod connections;
 mod routing;
 
+use connections::{Connection, Connections, Hold};
 pub use routing::FOREIGN_ANSWER;
 use routing::Routing;
 
@@ -70,8 +72,9 @@ pub struct Caller<E: Env>(Rc<Inner<E>>);
 struct Inner<E: Env> {
     endpoint: Endpoint<E>,
     config: ClientConfig,
-    /// Peers by address: few, and looked at only when a target has none.
-    peers: RefCell<BTreeMap<Address, PeerId>>,
+    /// Connections by address, closed ones too. They are looked at only when a target has none.
+    peers: RefCell<BTreeMap<Address, Rc<Connection>>>,
+    connections: Rc<Connections<E>>,
     /// Which of several engines is asked first: who has answered last.
     leader: Cell<usize>,
     routing: Routing,
@@ -209,6 +212,7 @@ impl<E: Env> Caller<E> {
     pub fn new(endpoint: Endpoint<E>, config: ClientConfig) -> Self {
         Self(Rc::new(Inner {
             body_bytes_max: Cell::new(endpoint.body_bytes_max()),
+            connections: Connections::of(&endpoint),
             endpoint,
             config,
             peers: RefCell::default(),
@@ -248,21 +252,27 @@ impl<E: Env> Caller<E> {
         addresses.iter().filter(|address| is_near || address.fabric() != "local").cloned().collect()
     }
 
-    /// The peer at the first of `addresses` that can be connected to. Addresses of fabrics that this client does not
+    /// The connection to the first of `addresses` that has one.
+    fn connected<'a>(&self, addresses: impl IntoIterator<Item = &'a Address>) -> Option<Hold> {
+        addresses.into_iter().find_map(|address| self.0.peers.borrow().get(address)?.hold())
+    }
+
+    /// The connection to the first of `addresses` that can be connected to. Addresses of fabrics that this client does not
     /// have are passed over.
-    pub(super) async fn peer(&self, addresses: &[Address]) -> Result<PeerId, RpcError> {
-        let known = |address: &Address| self.0.peers.borrow().get(address).copied();
-        if let Some(peer) = addresses.iter().find_map(known) {
-            return Ok(peer);
+    async fn connect(&self, addresses: &[Address]) -> Result<Hold, RpcError> {
+        if let Some(known) = self.connected(addresses) {
+            return Ok(known);
         }
         let mut last = RpcError::Fabric(FabricError::Unreachable("a target without address".to_owned()));
         for address in addresses {
             match self.endpoint().connect(address).await {
                 Ok(peer) => {
                     // Somebody else may have connected meanwhile.
-                    let known = *self.0.peers.borrow_mut().entry(address.clone()).or_insert(peer);
-                    if known != peer {
-                        self.endpoint().disconnect(peer);
+                    let known =
+                        self.connected([address]).unwrap_or_else(|| self.0.connections.hold(peer, address));
+                    self.0.peers.borrow_mut().insert(address.clone(), known.connection());
+                    if known.peer() != peer {
+                        self.0.connections.disconnect(peer);
                     }
                     return Ok(known);
                 }
@@ -272,28 +282,39 @@ impl<E: Env> Caller<E> {
         Err(last)
     }
 
-    /// The same, if it does not take too long.
-    async fn peer_within(&self, addresses: &[Address], time: Duration) -> Result<PeerId, RpcError> {
+    /// The same for requests about objects. From then on idle connections are closed.
+    pub(super) async fn connect_to_target(&self, addresses: &[Address]) -> Result<Hold, RpcError> {
+        let hold = self.connect(addresses).await?;
+        if !hold.is_kept() {
+            self.0.connections.watch();
+        }
+        Ok(hold)
+    }
+
+    /// The same for a control call, within its time.
+    async fn connect_for(&self, addresses: &[Address], call: &Call) -> Result<Hold, RpcError> {
         let clock = self.env().clock();
-        let peer = timeout(clock, clock.now() + time, self.peer(addresses)).await;
-        peer.unwrap_or(Err(RpcError::TimedOut))
+        let hold = timeout(clock, clock.now() + call.timeout, self.connect(addresses)).await;
+        let hold = hold.unwrap_or(Err(RpcError::TimedOut))?;
+        if !call.handle.is_nil() {
+            hold.keep(self.env());
+        }
+        Ok(hold)
     }
 
     /// Ends the connection to whoever is at one of `addresses`. The next call makes a new one.
     pub fn hang_up(&self, addresses: &[Address]) {
-        let known = |address: &Address| self.0.peers.borrow().get(address).copied();
-        if let Some(peer) = addresses.iter().find_map(known) {
-            self.forget(peer);
+        if let Some(known) = self.connected(addresses) {
+            self.forget(known.peer());
         }
     }
 
     /// The same in the background, unless it answers within `time`.
     pub fn hang_up_if_silent(&self, addresses: &[Address], time: Duration) {
         use daos_xstream::{Class, Spawn};
-        let known = |address: &Address| self.0.peers.borrow().get(address).copied();
-        if let Some(peer) = addresses.iter().find_map(known) {
+        if let Some(known) = self.connected(addresses) {
             let caller = self.clone();
-            let probe = async move { caller.forget_if_silent(peer, time).await };
+            let probe = async move { caller.forget_if_silent(known.peer(), time).await };
             self.env().scheduler().spawn(Class::Service, "probe a connection", probe);
         }
     }
@@ -301,13 +322,13 @@ impl<E: Env> Caller<E> {
     /// Forgets a peer that is of no use any more.
     pub(super) fn forget(&self, peer: PeerId) {
         let mut peers = self.0.peers.borrow_mut();
-        let place = peers.iter().find(|(_, other)| **other == peer).map(|(address, _)| address.clone());
+        let place = peers.iter().find(|(_, other)| other.peer == peer).map(|(address, _)| address.clone());
         if let Some(address) = place {
             peers.remove(&address);
             drop(peers);
             self.0.losses.update(|losses| losses + 1);
             self.0.lost.notify_all();
-            self.endpoint().disconnect(peer);
+            self.0.connections.disconnect(peer);
         }
     }
 
@@ -343,7 +364,8 @@ impl<E: Env> Caller<E> {
         call: &Call,
         body: &[&[u8]],
     ) -> Result<Reply, RpcError> {
-        let peer = self.peer_within(addresses, call.timeout).await?;
+        let hold = self.connect_for(addresses, call).await?;
+        let peer = hold.peer();
         self.judged(peer, self.endpoint().call(peer, call, body).await)
     }
 
@@ -354,7 +376,8 @@ impl<E: Env> Caller<E> {
     }
 
     async fn attempt_long(&self, addresses: &[Address], call: &Call, body: &[u8]) -> Result<Reply, RpcError> {
-        let peer = self.peer_within(addresses, call.timeout).await?;
+        let hold = self.connect_for(addresses, call).await?;
+        let peer = hold.peer();
         self.judged(peer, long::call(self.endpoint(), peer, call, body).await)
     }
 
@@ -365,7 +388,8 @@ impl<E: Env> Caller<E> {
         body: &[&[u8]],
         ordered: &OrderedCall<'_, E>,
     ) -> Result<Reply, RpcError> {
-        let peer = self.peer_within(addresses, call.timeout).await?;
+        let hold = self.connect_for(addresses, call).await?;
+        let peer = hold.peer();
         self.judged(peer, ordered.attempt(peer, &Call { flags: FLAG_REPEAT, ..*call }, body, deadline).await)
     }
 
@@ -375,7 +399,8 @@ impl<E: Env> Caller<E> {
         call: &Call,
         body: &[u8],
     ) -> Result<Vec<u8>, RpcError> {
-        let peer = self.peer_within(addresses, call.timeout).await?;
+        let hold = self.connect_for(addresses, call).await?;
+        let peer = hold.peer();
         self.judged(peer, long::call_with_room(self.endpoint(), peer, call, body).await)
     }
 
@@ -408,11 +433,9 @@ impl<E: Env> Caller<E> {
                 }
             }
             // It may have started again and lead again. Then it is silent on this connection; over shared memory that would end.
-            let mut far =
-                engines.get(asked).into_iter().flatten().filter(|address| address.fabric() != "local");
-            let peer = far.find_map(|address| self.0.peers.borrow().get(address).copied());
-            if let Some(peer) = peer.filter(|_| engines.len() > 1) {
-                self.forget_if_silent(peer, SILENCE / 2).await;
+            let far = engines.get(asked).into_iter().flatten().filter(|address| address.fabric() != "local");
+            if let Some(known) = self.connected(far).filter(|_| engines.len() > 1) {
+                self.forget_if_silent(known.peer(), SILENCE / 2).await;
             }
         }
     }

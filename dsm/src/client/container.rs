@@ -37,8 +37,10 @@ mod credits;
 mod old_clients;
 mod quotas;
 mod times;
+mod witnesses;
 
 use copies::View;
+use witnesses::Witnesses;
 
 /// Names of attributes that one request carries: as many as always fit.
 const NAMES_PER_REQUEST: usize = 6;
@@ -93,6 +95,7 @@ struct Inner<E: Env> {
     public_name: OnceCell<Uuid>,
     /// The task that runs stores gathered changes.
     stores_gathered: Cell<bool>,
+    witnesses: Witnesses,
 }
 
 impl<E: Env> Clone for ContainerHandle<E> {
@@ -174,6 +177,7 @@ impl<E: Env> ContainerHandle<E> {
             losses: None,
             public_name: OnceCell::new(),
             stores_gathered: Cell::new(false),
+            witnesses: Witnesses::default(),
         })))
     }
 
@@ -212,6 +216,7 @@ impl<E: Env> ContainerHandle<E> {
             view,
             public_name: OnceCell::new(),
             stores_gathered: Cell::new(false),
+            witnesses: Witnesses::default(),
         })))
     }
 

@@ -17,6 +17,7 @@ mod going_back;
 mod hard_quotas;
 mod holds;
 mod hostile;
+mod idle_connections;
 mod limits;
 mod long_keys;
 mod members;

@@ -1,7 +1,7 @@
 //! One request to a target: it is repeated until it is answered, and follows the pool map meanwhile.
 
 use daos_xstream::{
-    Access, Address, Env, IoBuffer, PeerId, RemoteBuffer, Time, boxed,
+    Access, Address, Env, IoBuffer, RemoteBuffer, Time, boxed,
     rpc::{Call, Opcode, OrderedCall, Reply, RpcError, Status},
     timeout,
 };
@@ -10,7 +10,7 @@ use super::{ObjectAddress, ObjectIo};
 use crate::{
     client::{
         DsmError,
-        caller::{Patience, Verdict, judge},
+        caller::{Patience, Verdict, connections::Hold, judge},
     },
     rpc::{
         module,
@@ -140,7 +140,8 @@ impl<E: Env> ObjectIo<E> {
         body: &mut Vec<u8>,
         (patience, ordered): (&Patience<'_, E>, Option<&OrderedCall<'_, E>>),
     ) -> Result<Reply, RpcError> {
-        let (peer, rank, target) = self.target(at.ordinal, patience.deadline()).await?;
+        let (hold, rank, target) = self.target(at.ordinal, patience.deadline()).await?;
+        let peer = hold.peer();
         let call = Call {
             opcode: Opcode::new(module::OBJECT, procedure),
             rank,
@@ -175,8 +176,8 @@ impl<E: Env> ObjectIo<E> {
         result
     }
 
-    /// Peer, rank and index of a target.
-    async fn target(&self, ordinal: u32, deadline: Time) -> Result<(PeerId, u32, u32), RpcError> {
+    /// Connection, rank and index of a target.
+    async fn target(&self, ordinal: u32, deadline: Time) -> Result<(Hold, u32, u32), RpcError> {
         let map = self.follow_map();
         let Some(target) = map.targets().get(ordinal as usize) else {
             return Err(RpcError::Refused {
@@ -192,15 +193,16 @@ impl<E: Env> ObjectIo<E> {
                 message: format!("vpool {ordinal} of the pool is lost: its last replica was given up"),
             });
         }
-        let peer = match self.shared.ways.peer(ordinal as usize) {
-            Some(peer) => peer,
+        let hold = match self.shared.ways.hold(ordinal as usize) {
+            Some(hold) => hold,
             None => {
-                let peer = self.connect(ordinal, target, deadline).await?;
-                self.shared.ways.connected(ordinal as usize, peer);
-                peer
+                let hold = self.connect(ordinal, target, deadline).await?;
+                self.shared.ways.connected(ordinal as usize, &hold);
+                self.container.note_connection(ordinal, target.id.rank, &hold);
+                hold
             }
         };
-        Ok((peer, target.id.rank, target.id.index))
+        Ok((hold, target.id.rank, target.id.index))
     }
 
     /// Whether a target is elsewhere by now, whose media have failed: another engine may serve what it had.

@@ -19,7 +19,10 @@ use daos_xstream::{
 
 use super::ObjectIo;
 use crate::{
-    client::waits::Wait,
+    client::{
+        caller::connections::{Connection, Hold},
+        waits::Wait,
+    },
     pool_map::{PoolMap, Target},
 };
 
@@ -44,9 +47,9 @@ fn look_interval(now: Time, silent_since: Option<Time>) -> Duration {
 const CONNECT: Duration = Duration::from_millis(100);
 
 /// The way to one target.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Way {
-    peer: Option<PeerId>,
+    connection: Option<Rc<Connection>>,
     /// Calls that wait.
     waiting: u32,
     /// Calls that have ended.
@@ -81,20 +84,21 @@ impl Drop for Waiting<'_> {
 }
 
 impl Ways {
-    /// The peer of a target, if there is a connection.
+    /// The connection to a target, if there is one.
     #[inline]
-    pub fn peer(&self, ordinal: usize) -> Option<PeerId> {
-        self.all.borrow().get(ordinal)?.peer
+    pub fn hold(&self, ordinal: usize) -> Option<Hold> {
+        self.all.borrow().get(ordinal)?.connection.as_ref()?.hold()
     }
 
-    /// Notes the peer of a target of the pool map.
-    pub fn connected(&self, ordinal: usize, peer: PeerId) {
-        self.change(ordinal, |way| way.peer = Some(peer));
+    /// Notes the connection to a target of the pool map.
+    pub fn connected(&self, ordinal: usize, hold: &Hold) {
+        self.change(ordinal, |way| way.connection = Some(hold.connection()));
     }
 
-    /// Forgets the peer of a target.
+    /// Forgets the connection to a target. Returns its peer, unless it is closed.
     pub fn disconnected(&self, ordinal: usize) -> Option<PeerId> {
-        self.all.borrow_mut().get_mut(ordinal)?.peer.take()
+        let connection = self.all.borrow_mut().get_mut(ordinal)?.connection.take()?;
+        (!connection.is_closed()).then_some(connection.peer)
     }
 
     fn change<T>(&self, ordinal: usize, change: impl FnOnce(&mut Way) -> T) -> T {
@@ -140,7 +144,7 @@ impl<E: Env> ObjectIo<E> {
         ordinal: u32,
         target: &Target,
         deadline: Time,
-    ) -> Result<PeerId, RpcError> {
+    ) -> Result<Hold, RpcError> {
         let (caller, clock) = (self.container.caller(), self.env().clock());
         let addresses = caller.usable(target.id.rank, &target.addresses);
         let wait = caller.wait();
@@ -164,9 +168,9 @@ impl<E: Env> ObjectIo<E> {
         };
         let is_there =
             || self.addresses(ordinal).as_ref() == Some(&target.addresses) || self.env().planted(Bug::OldWay);
-        match timeout(clock, deadline, race(caller.peer(&addresses), until_moved)).await {
+        match timeout(clock, deadline, race(caller.connect_to_target(&addresses), until_moved)).await {
             // Another call may have followed a newer map meanwhile. Nobody would forget this way any more (seed 36726).
-            Ok(Either::First(peer)) if is_there() => peer,
+            Ok(Either::First(hold)) if is_there() => hold,
             Err(_) => Err(FabricError::Unreachable("no connection was made in time".to_owned()).into()),
             _ => Err(FabricError::Unreachable("the target is elsewhere by now".to_owned()).into()),
         }

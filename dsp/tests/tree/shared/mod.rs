@@ -6,6 +6,7 @@ mod content_versions;
 mod credits;
 mod edits;
 mod full;
+mod idle;
 mod locks;
 mod mounts;
 mod new_folders;
