@@ -11,7 +11,13 @@
 //! * The vpools of a [level](crate::levels) are appended like a growth, all at once, and hold nothing else by choice.
 //! * A pool that grows gets new **spans** of targets, and keeps those that it has. An object lies within one for ever.
 
-use std::{collections::BTreeMap, fmt, ops::Range, str::FromStr};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    ops::Range,
+    str::FromStr,
+    sync::{Arc, OnceLock},
+};
 
 use daos_types::ObjectId;
 use daos_xstream::Address;
@@ -230,6 +236,17 @@ pub struct PoolMap {
     ordinals: BTreeMap<TargetId, u32>,
     /// How many targets there were at first, and after each growth.
     sizes: Vec<u32>,
+    encoded: Encoded,
+}
+
+/// The bytes of a whole map, once somebody has asked for them. Each change of the map drops them.
+#[derive(Clone, Default)]
+struct Encoded(OnceLock<Arc<[u8]>>);
+
+impl fmt::Debug for Encoded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
 }
 
 impl PartialEq for PoolMap {
@@ -309,8 +326,8 @@ impl PoolMap {
     }
 
     fn empty(pool: Uuid) -> Self {
-        let (domains, targets, ordinals, sizes) = Default::default();
-        Self { pool, version: 0, domains, grown: 0, targets, ordinals, sizes }
+        let (domains, targets, ordinals, sizes, encoded) = Default::default();
+        Self { pool, version: 0, domains, grown: 0, targets, ordinals, sizes, encoded }
     }
 
     /// The pool.
@@ -432,7 +449,7 @@ impl PoolMap {
         if state == target.state {
             return Ok(false);
         }
-        self.version += 1;
+        (self.version, self.encoded) = (self.version + 1, Encoded::default());
         target.replaced = match state {
             TargetState::Up | TargetState::UpIn | TargetState::Down => 0,
             TargetState::Drain | TargetState::Rebuild => self.version,
@@ -451,7 +468,7 @@ impl PoolMap {
         if target.addresses == addresses {
             return Ok(false);
         }
-        self.version += 1;
+        (self.version, self.encoded) = (self.version + 1, Encoded::default());
         target.addresses = addresses.to_vec();
         target.changed = self.version;
         Ok(true)
@@ -459,14 +476,21 @@ impl PoolMap {
 
     /// Marks a target as changed: another process is at its addresses, and does not know the connections of the last one.
     pub fn renew(&mut self, ordinal: u32) {
-        self.version += 1;
+        (self.version, self.encoded) = (self.version + 1, Encoded::default());
         self.targets[ordinal as usize].changed = self.version;
+    }
+
+    /// The whole map as it travels: the [body](crate::rpc::control::encode) of the changes since version 0. Each version is encoded once.
+    pub fn encoded(&self) -> Arc<[u8]> {
+        self.encoded.0.get_or_init(|| crate::rpc::control::encode(self).into()).clone()
     }
 
     /// What is different from the map of version `from`.
     pub fn changes_since(&self, from: u32) -> PoolMapChanges {
+        // Clients ask with the newest version five times a second while a target is silent.
+        let candidates = if from < self.version { &self.targets[..] } else { &[] };
         let targets = (0u32..)
-            .zip(&self.targets)
+            .zip(candidates)
             .filter(|(_, target)| target.changed > from)
             .map(|(ordinal, target)| (ordinal, target.clone()))
             .collect();
@@ -532,13 +556,14 @@ impl PoolMap {
         }
         let (version, domains) = (changes.version, domains.clone());
         let grown = if domains.len() > self.domains.len() { version } else { self.grown };
-        *self = Self { pool: self.pool, version, domains, grown, targets, ordinals, sizes };
+        let encoded = Encoded::default();
+        *self = Self { pool: self.pool, version, domains, grown, targets, ordinals, sizes, encoded };
         Ok(())
     }
 
     fn append(&mut self, targets: &[NewTarget], state: TargetState) -> Result<(), PoolMapError> {
         let mut next = self.clone();
-        next.version += 1;
+        (next.version, next.encoded) = (next.version + 1, Encoded::default());
         let mut domain_indices: BTreeMap<_, _> =
             (0u32..).zip(&next.domains).map(|(index, domain)| (domain.clone(), index)).collect();
         for target in targets {

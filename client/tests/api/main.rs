@@ -11,6 +11,7 @@ mod future_sizes;
 mod history;
 mod interrupted_undos;
 mod long_scans;
+mod pool_maps;
 mod reference;
 mod restoring;
 mod shared_bytes;

@@ -1,6 +1,6 @@
 //! A connection to a pool.
 
-use std::{cell::RefCell, rc::Rc, time::Duration};
+use std::{any::Any, cell::RefCell, rc::Rc, time::Duration};
 
 use daos_xstream::{
     Address, Env, boxed,
@@ -38,6 +38,8 @@ struct Inner<E: Env> {
     handle: Uuid,
     pool: Uuid,
     map: RefCell<Rc<PoolMap>>,
+    /// See [`PoolHandle::derived_from_map`].
+    derived: RefCell<Option<Rc<dyn Any>>>,
 }
 
 impl<E: Env> Clone for PoolHandle<E> {
@@ -47,7 +49,7 @@ impl<E: Env> Clone for PoolHandle<E> {
 }
 
 /// What another process needs to use the handle.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Global {
     service: Vec<Vec<Address>>,
     handle: Uuid,
@@ -72,20 +74,21 @@ impl<E: Env> PoolHandle<E> {
             handle,
             pool: connected.uuid,
             map: RefCell::new(Rc::new(map)),
+            derived: RefCell::default(),
         })))
     }
 
     /// Packs the handle, so that another process of the group can use it.
     pub fn local_to_global(&self) -> Vec<u8> {
-        let (service, map) = (self.0.service.to_vec(), (*self.map()).clone());
-        control::encode(&Global { service, handle: self.0.handle, map })
+        [&control::encode(&(&*self.0.service, self.0.handle))[..], &self.map().encoded()].concat()
     }
 
     /// Rebuilds a handle that another process has packed.
     pub fn global_to_local(caller: Caller<E>, bytes: &[u8]) -> Result<Self, DsmError> {
         let Global { service, handle, map } = control::decode(bytes)?;
         let (service, pool) = (service.into(), map.pool());
-        Ok(Self(Rc::new(Inner { caller, service, handle, pool, map: RefCell::new(Rc::new(map)) })))
+        let (map, derived) = (RefCell::new(Rc::new(map)), RefCell::default());
+        Ok(Self(Rc::new(Inner { caller, service, handle, pool, map, derived })))
     }
 
     /// Closes the handle, and the container handles opened with it.
@@ -106,6 +109,16 @@ impl<E: Env> PoolHandle<E> {
     /// The newest pool map that this client knows.
     pub fn map(&self) -> Rc<PoolMap> {
         self.0.map.borrow().clone()
+    }
+
+    /// What `build` makes of the newest map. It is built once for each version, as long as all callers ask for one type.
+    pub fn derived_from_map<T: 'static>(&self, build: impl FnOnce(&PoolMap) -> T) -> Rc<T> {
+        let known = self.0.derived.borrow().clone().and_then(|known| known.downcast().ok());
+        known.unwrap_or_else(|| {
+            let built = Rc::new(build(&self.map()));
+            self.0.derived.replace(Some(built.clone()));
+            built
+        })
     }
 
     /// Fetches what is new in the pool map. Returns the map.
@@ -129,11 +142,12 @@ impl<E: Env> PoolHandle<E> {
                 reply => break reply?,
             }
         };
-        let mut map = (*self.map()).clone();
-        map.apply(&reply.map).map_err(bad_map)?;
-        // Another answer may have come meanwhile.
-        if map.version() > self.map().version() {
-            *self.0.map.borrow_mut() = Rc::new(map);
+        // Another answer may have come meanwhile. The map of another pool fails to apply.
+        if reply.map.version > self.map().version() || reply.map.pool != self.map().pool() {
+            let mut map = (*self.map()).clone();
+            map.apply(&reply.map).map_err(bad_map)?;
+            self.0.map.replace(Rc::new(map));
+            self.0.derived.take();
         }
         Ok(reply)
     }

@@ -154,3 +154,12 @@ fn domains_are_shared_and_have_paths() {
     assert!(PoolMap::new(Uuid::nil(), &[target(0, 0, "a//b")]).is_err());
     assert!(PoolMap::new(Uuid::nil(), &[target(0, 0, "a"), target(0, 0, "b")]).is_err());
 }
+
+#[test]
+fn the_changes_since_the_newest_version_look_at_no_target() {
+    let mut map = map();
+    // No real map has such a stamp, so only a scan finds these.
+    map.targets.iter_mut().for_each(|target| target.changed = u32::MAX);
+    assert_eq!(map.changes_since(map.version() - 1).targets.len(), 4);
+    assert_eq!(map.changes_since(map.version()).targets.len(), 0);
+}

@@ -46,7 +46,7 @@ impl<E: Env> Container<E> {
     /// Spreads objects over the targets of an open container.
     pub fn new(handle: &ContainerHandle<E>) -> Self {
         let (objects, map) = (handle.objects().with_classes(failures_of), handle.pool().map());
-        let mut placement = placement_for(objects.env(), &map, handle);
+        let mut placement = placement_for(objects.env(), handle);
         if objects.env().planted(Bug::ForgottenPlace) {
             let there = map.targets().iter().take_while(|target| target.state == TargetState::UpIn).count();
             placement = Placement::new(map.version(), placement.targets()[..there].to_vec());
@@ -172,13 +172,20 @@ fn failures_of(object: ObjectId) -> u8 {
     Schema::of(object.class()).map_or(0, |schema| schema.redundancy.failures())
 }
 
-fn placement_for<E: Env>(env: &E, map: &PoolMap, handle: &ContainerHandle<E>) -> Placement {
+/// By the newest map. All containers of a pool handle share the targets.
+fn placement_for<E: Env>(env: &E, handle: &ContainerHandle<E>) -> Placement {
     let levels = handle.levels().filter(|_| !env.planted(Bug::ForgottenLevel));
-    placement_of(map, handle.properties().span).with_levels(map.levels(), levels)
+    let (map, targets) = (handle.pool().map(), handle.pool().derived_from_map(targets_of));
+    (*targets).clone().with_spans(map.spans(), handle.properties().span).with_levels(map.levels(), levels)
 }
 
 /// A pool map, as placement needs it, for a container of this span.
 pub fn placement_of(map: &PoolMap, span: u8) -> Placement {
+    targets_of(map).with_spans(map.spans(), span)
+}
+
+/// The part of a placement that is the same for all containers.
+fn targets_of(map: &PoolMap) -> Placement {
     let place = |target: &daos_dsm::pool_map::Target| PlacedTarget {
         rank: target.id.rank,
         target: target.id.index,
@@ -188,7 +195,7 @@ pub fn placement_of(map: &PoolMap, span: u8) -> Placement {
             (false, _) => Standing::Lost,
         },
     };
-    Placement::new(map.version(), map.targets().iter().map(place).collect()).with_spans(map.spans(), span)
+    Placement::new(map.version(), map.targets().iter().map(place).collect())
 }
 
 impl From<DsmError> for DsrError {
@@ -348,7 +355,7 @@ impl<E: Env> TargetObjects for Container<E> {
         if known.map_version() == map.version() {
             return known;
         }
-        let newer = Rc::new(placement_for(self.objects.env(), &map, self.handle()));
+        let newer = Rc::new(placement_for(self.objects.env(), self.handle()));
         *self.placement.borrow_mut() = newer.clone();
         newer
     }

@@ -26,7 +26,7 @@ pub mod room;
 #[cfg(test)]
 mod tests;
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 use daos_dsm::{levels::Levels, rpc::history::CONFINED};
 use daos_types::ObjectId;
@@ -80,11 +80,11 @@ enum Places {
     },
 }
 
-/// A pool map, prepared for computing layouts.
+/// A pool map, prepared for computing layouts. Clones share the targets.
 #[derive(Clone, Debug)]
 pub struct Placement {
     map_version: u32,
-    targets: Vec<PlacedTarget>,
+    targets: Arc<[PlacedTarget]>,
     spans: Vec<Range<u32>>,
     /// The place in `spans` of that of objects whose ID names none.
     own: usize,
@@ -106,7 +106,7 @@ impl Placement {
             spans: vec![all],
             own: 0,
             is_confined: false,
-            targets,
+            targets: targets.into(),
             sets: Vec::new(),
             levels: None,
         }

@@ -17,7 +17,7 @@ impl<E: Env> PoolService<E> {
     /// Answers a request to the pool module.
     pub async fn pool(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
         match ask.procedure {
-            pool::CONNECT => answer(&self.handles.connect(ask).await?),
+            pool::CONNECT => self.handles.connect(ask).await,
             pool::DISCONNECT => answer(&self.handles.disconnect_own(ask).await?),
             pool::QUERY | pool::QUERY_SPACE => answer(&self.queries.pool(ask).await?),
             pool::SPACE => answer(&Box::pin(self.surveyor.space_summary(ask)).await?),

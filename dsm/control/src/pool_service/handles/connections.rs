@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use daos_dsm::{
     access::{Capabilities, User},
-    rpc::control::{PoolConnect, PoolConnected, PoolEvict},
+    rpc::control::{PoolConnect, PoolEvict, encode},
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
@@ -21,7 +21,8 @@ use crate::{
 };
 
 impl<E: Env> Handles<E> {
-    pub async fn connect(&self, ask: &Ask<E>) -> Result<PoolConnected, Refusal> {
+    /// Returns the bytes of a [`PoolConnected`](daos_dsm::rpc::control::PoolConnected), around those that the map has ready.
+    pub async fn connect(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
         let request: PoolConnect = ask.body()?;
         let identity = self.leadership.identity(&ask.responder, request.identity)?;
         if ask.handle.is_nil() {
@@ -39,11 +40,11 @@ impl<E: Env> Handles<E> {
         self.commands.apply(&pool, &Command::Connect { handle: ask.handle, record })?;
         self.pools.used(&pool, ask.handle, &ask.responder);
         // Not afterwards: a newer one may get lost with this leader, and the next one gives its version to another map (seed 3255).
-        let read_map = || pool.tables.borrow().map.changes_since(0);
+        let read_map = || pool.tables.borrow().map.encoded();
         let map = read_map();
         pool.rdb.settled().await?;
         let map = if self.env.planted(Bug::ProposedMap) { read_map() } else { map };
-        Ok(PoolConnected { uuid: pool.uuid, map, granted: rights.granted() })
+        Ok([&encode(&pool.uuid)[..], &map, &encode(&rights.granted())].concat())
     }
 
     /// Whether a request connects for reading and writing, and its caller may read. Clients try that before they ask for reading alone.
