@@ -46,6 +46,8 @@ pub use directory::{
 };
 pub use error::{FsError, errno};
 pub use file::{APPEND_BYTES_MAX, File, gaps::Seek};
+#[doc(hidden)]
+pub use format::stored::file_of_entry;
 pub use format::{
     ids,
     inode::{Attributes, FileType, Inode, SetAttributes},
@@ -53,18 +55,16 @@ pub use format::{
     layout::{self, FileOptions},
     superblock::{FormatOptions, Superblock},
 };
-#[doc(hidden)]
-pub use format::stored::file_of_entry;
 pub use fs::{Fs, Options, Store};
 #[doc(hidden)]
 pub use lease::wire as lease_wire;
 #[doc(hidden)]
 pub use timed::edits::BLIND_EDIT;
-#[doc(hidden)]
-pub use timed::{opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END};
 pub use timed::{
     edits::{Edit, Seen},
     file_locks::{FileLock, LockKind},
     links::LINKS_MAX,
     rename::RenameMode,
 };
+#[doc(hidden)]
+pub use timed::{opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END};

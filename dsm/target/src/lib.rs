@@ -87,6 +87,7 @@ pub use object::{Failed, check_awaited};
 pub use orders::{counts::OrderCounts, peers::Peers};
 pub use shared::Ask;
 pub use space::aging::AgingUsage;
+pub use transaction::unread::{REARMED_MARK, UNNOTICED_READER};
 pub use usage::TargetUsage;
 
 /// What a client is told that wants something of a pool whose share was lost with an engine.

@@ -166,6 +166,7 @@ impl<E: Env> Target<E> {
         let transactions = Rc::new(transactions);
         let pool = TargetPool {
             tended: Tended::begin(self, &vpool)?,
+            gate: self.new_gate(uuid, (&vpool, &transactions), records),
             vpool,
             map_version: Rc::default(),
             first: Cell::new(0),
@@ -177,7 +178,6 @@ impl<E: Env> Target<E> {
             settling: Rc::default(),
             margin: SpaceMargin::new(margin),
             users,
-            gate: self.new_gate(uuid, &transactions, records),
             transactions,
         };
         self.pools.suspended.borrow_mut().remove(&uuid);

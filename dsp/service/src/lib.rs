@@ -7,6 +7,7 @@ use daos_xstream::Env;
 mod leases;
 mod open_files;
 
+pub use leases::{BROKEN_PROMISE, ENDLESS_PROMISES, FORGOTTEN_PROMISES, LEASED_PROMISE};
 pub use open_files::UNREAD_NOTES;
 
 /// Has every vpool of this xstream grant leases and keep track of open files. To be called before its services start.

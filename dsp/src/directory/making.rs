@@ -40,7 +40,13 @@ impl<T: Store> Directory<T> {
         name: &[u8],
         attributes: Attributes,
     ) -> Result<(File<T>, Inode), FsError> {
-        self.make_file(name, &NewEntry::new(Kind::File, attributes), (&[], 0), (Free::Unknown(Taken::Checked), true)).await
+        self.make_file(
+            name,
+            &NewEntry::new(Kind::File, attributes),
+            (&[], 0),
+            (Free::Unknown(Taken::Checked), true),
+        )
+        .await
     }
 
     /// Makes a file of `size` bytes that begins with `first` (at most a first block): one request. The rest of its bytes

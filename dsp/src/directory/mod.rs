@@ -204,7 +204,11 @@ impl<T: Store> Directory<T> {
 
     /// Opens a file that was found under this name. Others may remove or replace it meanwhile, so its inode comes with it.
     #[boxed]
-    pub(crate) async fn open_found(&self, name: &[u8], mut inode: Inode) -> Result<(File<T>, Inode), FsError> {
+    pub(crate) async fn open_found(
+        &self,
+        name: &[u8],
+        mut inode: Inode,
+    ) -> Result<(File<T>, Inode), FsError> {
         let mut attempts = Attempts::default();
         loop {
             let file = File::open(self, name, &inode)?;

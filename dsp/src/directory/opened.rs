@@ -58,7 +58,11 @@ impl<T: Store> Directory<T> {
     }
 
     /// Opens what was found, unless it is open. The inode is that of what was opened.
-    async fn open_looked(&self, name: &[u8], (inode, file): Looked<T>) -> Result<(Opened<T>, Inode), FsError> {
+    async fn open_looked(
+        &self,
+        name: &[u8],
+        (inode, file): Looked<T>,
+    ) -> Result<(Opened<T>, Inode), FsError> {
         Ok(match (inode.file_type, file) {
             (_, Some(file)) => (Opened::File(file), inode),
             (FileType::Directory, _) => (Opened::Directory(self.child(name, &inode)?), inode),

@@ -70,12 +70,20 @@ fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = Vec<u8>> + '_ {
 }
 
 /// Follows `path` from the root, and links on the way; a link at the end as `at_end` says.
-pub(crate) async fn walk<T: Store>(root: Directory<T>, path: &[u8], at_end: Last) -> Result<Walked<T>, FsError> {
+pub(crate) async fn walk<T: Store>(
+    root: Directory<T>,
+    path: &[u8],
+    at_end: Last,
+) -> Result<Walked<T>, FsError> {
     walk_and(root, path, (at_end, false)).await
 }
 
 /// The same for a caller that opens what it finds. The last lookup may do that.
-pub(crate) async fn walk_to_open<T: Store>(root: Directory<T>, path: &[u8], at_end: Last) -> Result<Walked<T>, FsError> {
+pub(crate) async fn walk_to_open<T: Store>(
+    root: Directory<T>,
+    path: &[u8],
+    at_end: Last,
+) -> Result<Walked<T>, FsError> {
     walk_and(root, path, (at_end, true)).await
 }
 

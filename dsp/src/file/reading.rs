@@ -168,7 +168,8 @@ impl<T: Store> OpenFile<T> {
         };
         let stored = copy_first(&content.first, offset, &mut room.as_mut_slice()[..head]);
         self.is_marked.set(self.is_marked.get() || content.writing);
-        let gaps = || read.iter().flat_map(|read| &read.extents).filter(|extent| extent.kind != ExtentKind::Data);
+        let gaps =
+            || read.iter().flat_map(|read| &read.extents).filter(|extent| extent.kind != ExtentKind::Data);
         // A marked file reaches as far as its array. The first block of another entry than before may be that of a cut file.
         let is_filled = read.is_some() && gaps().next().is_none() && (head == 0 || content.changed == before);
         let size = match content.writing && is_filled && !room.is_empty() {

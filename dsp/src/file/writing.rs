@@ -135,7 +135,11 @@ impl<T: Store> OpenFile<T> {
     }
 
     /// The same. The request may also end the file's use, if `leaves` says at that moment that no other handle needs it.
-    pub(super) async fn store_size_and_leave(&self, last: bool, leaves: &dyn Fn() -> bool) -> Result<(), FsError> {
+    pub(super) async fn store_size_and_leave(
+        &self,
+        last: bool,
+        leaves: &dyn Fn() -> bool,
+    ) -> Result<(), FsError> {
         let has_written = self.may_have_written();
         let tidies = last && self.is_marked.get() && self.shared.is_timed();
         if !(has_written || tidies) || self.place.borrow().is_none() {

@@ -108,9 +108,10 @@ impl Form {
     pub(crate) fn akeys_of(self, akeys: &[&'static [u8]]) -> Vec<&'static [u8]> {
         match self {
             Self::Apart => akeys.to_vec(),
-            Self::Packed => {
-                [akey::ATTRIBUTES].into_iter().chain(akeys.iter().copied().filter(|akey| is_apart(akey))).collect()
-            }
+            Self::Packed => [akey::ATTRIBUTES]
+                .into_iter()
+                .chain(akeys.iter().copied().filter(|akey| is_apart(akey)))
+                .collect(),
         }
     }
 
@@ -260,7 +261,10 @@ impl Stored {
             let new = written.iter().rfind(|(known, _)| *known == akey).map(|(_, value)| *value);
             Some((akey, new.or_else(|| self.record(akey))?.to_vec()))
         };
-        Self { form: self.form, records: [akey::ATTRIBUTES].into_iter().chain(ALL).filter_map(record).collect() }
+        Self {
+            form: self.form,
+            records: [akey::ATTRIBUTES].into_iter().chain(ALL).filter_map(record).collect(),
+        }
     }
 
     /// A change of attributes that was built upon what `same` of them were: what must hold, and what to write. Attributes that

@@ -62,8 +62,15 @@ impl<T: Store> OpenFile<T> {
 
     /// Does the work of [`store_size_timed`](Self::store_size_timed) with one request, if this handle is the sole writer. False: it is not.
     /// If the handle `leaves` the file, that request also ends its use.
-    pub(crate) async fn store_size_alone(&self, changed: bool, ends: bool, leaves: bool) -> Result<bool, FsError> {
-        let Some((entry, size)) = self.remembered.sole().filter(|_| changed || ends) else { return Ok(false) };
+    pub(crate) async fn store_size_alone(
+        &self,
+        changed: bool,
+        ends: bool,
+        leaves: bool,
+    ) -> Result<bool, FsError> {
+        let Some((entry, size)) = self.remembered.sole().filter(|_| changed || ends) else {
+            return Ok(false);
+        };
         if !ends {
             return has_held(self.store(&entry, changed, None, &[]).await);
         }
@@ -76,13 +83,20 @@ impl<T: Store> OpenFile<T> {
         let stored = self.store(&entry, changed, Some((size, unused)), &sole).await;
         self.remembered.end_sole();
         let is_made = !is_used(&stored) && has_held(stored)?;
-        ending.iter().for_each(|in_use| in_use.state.set(if is_made { UseState::Void } else { UseState::Held }));
+        ending
+            .iter()
+            .for_each(|in_use| in_use.state.set(if is_made { UseState::Void } else { UseState::Held }));
         Ok(is_made)
     }
 
     /// Stores the time of the last change, if the file was `changed`. If this mount `ends` to write, and nobody else has the file
     /// open, also its size, and that nobody writes any more. Then one request tells others all about it.
-    pub(crate) async fn store_size_timed(&self, changed: bool, mut ends: bool, user: u64) -> Result<(), FsError> {
+    pub(crate) async fn store_size_timed(
+        &self,
+        changed: bool,
+        mut ends: bool,
+        user: u64,
+    ) -> Result<(), FsError> {
         let (mut may_ask, mut first_seen) = (self.targets().placement().targets().len() <= FEW_VPOOLS, None);
         while changed || ends {
             let entry = self.entry().await?;
@@ -94,7 +108,8 @@ impl<T: Store> OpenFile<T> {
             }
             ends &= inode.writing;
             if ends && !may_ask {
-                let probed = self.targets().transact(&[self.step_to_be_alone(user)?]).await.map_err(FsError::from);
+                let probed =
+                    self.targets().transact(&[self.step_to_be_alone(user)?]).await.map_err(FsError::from);
                 match is_used(&probed) {
                     true => ends = false,
                     false if has_held(probed)? => may_ask = true,
@@ -108,7 +123,9 @@ impl<T: Store> OpenFile<T> {
                 break;
             }
             let size = match ends {
-                true => Some((inode.size.max(self.array().size(Epoch::MAX).await?), self.step_to_be_alone(user)?)),
+                true => {
+                    Some((inode.size.max(self.array().size(Epoch::MAX).await?), self.step_to_be_alone(user)?))
+                }
                 false => None,
             };
             let stored = self.store(&entry, changed, size, &[]).await;

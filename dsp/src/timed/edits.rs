@@ -23,7 +23,9 @@ use crate::{
         layout::akey,
     },
     fs::{Shared, Store},
-    timed::{has_status, in_use::is_in_use, is_not_empty, is_outdated, reserve::is_full, transaction::Transaction},
+    timed::{
+        has_status, in_use::is_in_use, is_not_empty, is_outdated, reserve::is_full, transaction::Transaction,
+    },
 };
 
 /// A canary: an edit replaces an entry that has changed since it was seen.
@@ -139,7 +141,13 @@ impl<T: Store> Directory<T> {
     /// The same as [`look`](Self::look) finds of a free name, without a request.
     pub fn presume_free(&self, name: &[u8]) -> Result<Seen<T>, FsError> {
         check_name(name)?;
-        Ok(Seen { directory: self.clone(), name: name.to_vec(), entry: None, reserved: Cell::default(), sole_size: None })
+        Ok(Seen {
+            directory: self.clone(),
+            name: name.to_vec(),
+            entry: None,
+            reserved: Cell::default(),
+            sole_size: None,
+        })
     }
 
     /// The attributes of an entry with its extended ones, or `None` for a free name. A directory's times may be later.
@@ -161,7 +169,8 @@ impl<T: Store> File<T> {
     pub async fn finish(&self) -> Result<Seen<T>, FsError> {
         let place = self.0.place()?;
         // It has not been linked.
-        let is_there = |entry: &Read<T>| (entry.at.document.id(), &entry.at.dkey) == (place.document.id(), &place.dkey);
+        let is_there =
+            |entry: &Read<T>| (entry.at.document.id(), &entry.at.dkey) == (place.document.id(), &place.dkey);
         let sole = self.0.remembered.sole_and_whole().filter(|(entry, _)| is_there(entry));
         let (entry, sole_size) = match sole.and_then(|(entry, size)| Some((entry.after(&[])?, size))) {
             Some((entry, size)) => (entry, Some(size)),
@@ -409,7 +418,9 @@ impl<T: Store> Fs<T> {
                 filled.push((attempt.fill_target(edit, &at, *reserved).await?, at));
             }
             let outcome = match adds(edits) {
-                false if sole.is_some() => attempt.transaction.commit_sole(&shared.targets, &[flags::UNREAD]).await,
+                false if sole.is_some() => {
+                    attempt.transaction.commit_sole(&shared.targets, &[flags::UNREAD]).await
+                }
                 true => attempt.transaction.commit_adding(&shared.targets).await,
                 false => match attempt.transaction.commit(&shared.targets).await {
                     Err(error) if is_full(&error) && deletes(edits) => {
@@ -425,7 +436,9 @@ impl<T: Store> Fs<T> {
                     continue;
                 }
                 Err(error) if has_status(&error, Status::CHANGED) && sole.is_some() => {
-                    sole.take().and_then(|(object, _)| shared.opened(object)).inspect(|open| open.remembered.forget());
+                    sole.take()
+                        .and_then(|(object, _)| shared.opened(object))
+                        .inspect(|open| open.remembered.forget());
                     continue;
                 }
                 Err(error) if is_not_empty(&error) => {

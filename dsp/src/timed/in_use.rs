@@ -24,7 +24,11 @@ use crate::{
         layout,
     },
     fs::{Shared, Store},
-    timed::{PLACE, transaction::Transaction, uses::{InUse, UseState}},
+    timed::{
+        PLACE,
+        transaction::Transaction,
+        uses::{InUse, UseState},
+    },
 };
 
 /// How often a file is looked for that others move all the time.
@@ -33,7 +37,8 @@ const MOVES_MAX: usize = 100;
 impl<T: Store> OpenFile<T> {
     /// Whether its use has begun, and the file was there then.
     pub(crate) fn is_protected(&self) -> bool {
-        self.in_use.borrow().as_ref().is_some_and(|in_use| in_use.state.get() == UseState::Held) && !self.may_be_gone.get()
+        self.in_use.borrow().as_ref().is_some_and(|in_use| in_use.state.get() == UseState::Held)
+            && !self.may_be_gone.get()
     }
 
     /// Keeps others from removing the data of a file that was found. False if it has gone meanwhile.

@@ -167,7 +167,12 @@ impl<T: Store> Directory<T> {
             let mut transaction = Transaction::new(&arena);
             let at = shared.keep_orphan(&mut transaction, inode.object, &written.records())?;
             match transaction.commit(&shared.targets).await {
-                Ok(()) => return Ok((File::made_with(shared, at, (&inode, &records[own..]), Some(in_use))?, inode)),
+                Ok(()) => {
+                    return Ok((
+                        File::made_with(shared, at, (&inode, &records[own..]), Some(in_use))?,
+                        inode,
+                    ));
+                }
                 Err(error) if is_outdated(&error) => {}
                 Err(error) => return Err(error.into()),
             }

@@ -181,7 +181,12 @@ impl<T: Store> Directory<T> {
             match transaction.commit(&shared.targets).await {
                 Ok(()) => break at,
                 Err(error) if is_outdated(&error) => {
-                    in_use.filter(|_| error.nothing_changed()).inspect(|in_use| in_use.state.set(UseState::Void));
+                    // The repetition of a transaction that was made succeeds, so no attempt of this one has begun the use.
+                    let is_refused =
+                        has_status(&error, Status::EXISTS) || has_status(&error, Status::CHANGED);
+                    if let Some(in_use) = in_use.filter(|_| is_refused) {
+                        in_use.state.set(UseState::Void);
+                    }
                     if taken == Taken::Presumed && has_status(&error, Status::EXISTS) {
                         return Err(FsError::Exists(shown(name)));
                     }
@@ -271,7 +276,8 @@ impl<T: Store> Shared<T> {
         // Only a cut changes the first block.
         let akeys =
             if changes.size.is_some() || !changes.xattrs.is_empty() { &ALL } else { akeys_without_data() };
-        let is_cut = changes.size.is_some() && *changes == Changes { size: changes.size, ..Changes::default() };
+        let is_cut =
+            changes.size.is_some() && *changes == Changes { size: changes.size, ..Changes::default() };
         // The cut of a marked file reads the entry, so that nobody counts as its sole writer any more.
         let mut remembered = object
             .and_then(|object| self.opened(object)?.remembered.entry())
@@ -335,7 +341,8 @@ impl<T: Store> Shared<T> {
                 Ok(()) => {
                     if let Some(open) = self.opened(after.object) {
                         open.remembered.forget();
-                        open.remembered.note_written(is_cut.then(|| entry.after(&written.records())).flatten());
+                        open.remembered
+                            .note_written(is_cut.then(|| entry.after(&written.records())).flatten());
                         changes.modified.inspect(|_| open.is_unchanged());
                     }
                     return Ok(());

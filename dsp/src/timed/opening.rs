@@ -75,7 +75,13 @@ impl Grant {
     fn promise<T>(&self, entry: &Rc<Read<T>>, has_first: bool) -> Option<Rc<Promise<T>>> {
         // The inode behind a pointer lies elsewhere.
         let until = self.promised_until.filter(|_| entry.pointer.is_none())?;
-        Some(Rc::new(Promise { entry: entry.clone(), has_first, open: self.open, until, is_given_up: Cell::new(false) }))
+        Some(Rc::new(Promise {
+            entry: entry.clone(),
+            has_first,
+            open: self.open,
+            until,
+            is_given_up: Cell::new(false),
+        }))
     }
 }
 
@@ -132,7 +138,9 @@ impl<T: Store> Shared<T> {
 
     /// The step that ends this mount's promise of a file's entry, if it may have one. Without it, a change would wait for that promise.
     pub(crate) fn step_to_yield(&self, file: ObjectId) -> Result<Option<Step<'static>>, FsError> {
-        let Some(promise) = self.opened(file).and_then(|open| open.promised.last.take()) else { return Ok(None) };
+        let Some(promise) = self.opened(file).and_then(|open| open.promised.last.take()) else {
+            return Ok(None);
+        };
         promise.is_given_up.set(true);
         // The vpool has begun to count later.
         if !self.targets.is_before(promise.until + PROMISE_TERM) {
@@ -195,7 +203,10 @@ impl<T: Store> OpenFile<T> {
     }
 
     /// Reads the entry for a read of the file, and gets a promise with it if it can. `None`: this handle cannot ask for one now.
-    pub(crate) async fn entry_with_promise(&self, akeys: &[&'static [u8]]) -> Result<Option<Rc<Read<T>>>, FsError> {
+    pub(crate) async fn entry_with_promise(
+        &self,
+        akeys: &[&'static [u8]],
+    ) -> Result<Option<Rc<Read<T>>>, FsError> {
         // Only a use keeps the data of a removed file, and a promise ends with its use.
         if !self.is_protected() || self.promised.is_asking.replace(true) {
             return Ok(None);

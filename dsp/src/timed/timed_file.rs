@@ -84,7 +84,11 @@ impl<T: Store> OpenFile<T> {
     }
 
     /// The same for a change that may mark the file. If it does, this handle becomes the sole writer.
-    async fn try_mark(&self, entry: &Read<T>, change: (&[&'static [u8]], &[Record<'_>])) -> Result<bool, FsError> {
+    async fn try_mark(
+        &self,
+        entry: &Read<T>,
+        change: (&[&'static [u8]], &[Record<'_>]),
+    ) -> Result<bool, FsError> {
         // A handle that has written and finds no mark may have left bytes beyond the stored size.
         let arms = !entry.inode.writing && !self.may_have_written();
         let sole: &[u16] = if arms { &[flags::ARMS] } else { &[] };
@@ -197,7 +201,9 @@ impl<T: Store> OpenFile<T> {
         let first_block = self.first_block();
         loop {
             // A stale size must not refuse the append.
-            let found = self.basis(|inode| !inode.writing && inode.size + data.len() as u64 <= FILE_BYTES_MAX).await?;
+            let found = self
+                .basis(|inode| !inode.writing && inode.size + data.len() as u64 <= FILE_BYTES_MAX)
+                .await?;
             let (place, entry) = (&found.at, &found);
             let offset = match entry.inode.writing {
                 true => entry.inode.size.max(self.array().size(Epoch::MAX).await?),

@@ -72,7 +72,11 @@ impl<'a> Transaction<'a> {
     }
 
     /// Commits with [flags](daos_dsm::rpc::object::flags::SOLE) for the first steps.
-    pub(crate) async fn commit_sole(&self, targets: &impl TargetObjects, sole: &[u16]) -> Result<(), DsrError> {
+    pub(crate) async fn commit_sole(
+        &self,
+        targets: &impl TargetObjects,
+        sole: &[u16],
+    ) -> Result<(), DsrError> {
         targets.transact_sole(&self.steps, sole).await
     }
 

@@ -127,7 +127,11 @@ pub(crate) struct Uses {
 impl Uses {
     /// The use of a file that lasts already.
     pub(crate) fn of(&self, object: ObjectId) -> Option<Rc<InUse>> {
-        self.known.borrow().get(&object).and_then(Weak::upgrade).filter(|known| known.state.get() == UseState::Held)
+        self.known
+            .borrow()
+            .get(&object)
+            .and_then(Weak::upgrade)
+            .filter(|known| known.state.get() == UseState::Held)
     }
 
     /// Makes a use that ends when it is dropped. Its target has to be told that it begins.
@@ -157,7 +161,8 @@ impl Uses {
     }
 
     fn keep(&self, object: ObjectId, number: u64) -> Rc<InUse> {
-        let new = Rc::new(InUse { object, number, state: Cell::new(UseState::Held), ended: self.ended.clone() });
+        let new =
+            Rc::new(InUse { object, number, state: Cell::new(UseState::Held), ended: self.ended.clone() });
         self.known.borrow_mut().insert(object, Rc::downgrade(&new));
         new
     }

@@ -224,7 +224,11 @@ impl<T: TargetObjects> Array<T> {
     /// The same without a request, for a dynamic array that is thought to end at `end`, within its first shard. `None` for other arrays.
     #[boxed]
     #[doc(hidden)]
-    pub async fn steps_to_punch_narrow(&self, range: Range<u64>, end: u64) -> Result<Option<Vec<Step<'_>>>, DsrError> {
+    pub async fn steps_to_punch_narrow(
+        &self,
+        range: Range<u64>,
+        end: u64,
+    ) -> Result<Option<Vec<Step<'_>>>, DsrError> {
         self.0.learn_layout().await?;
         if !self.0.grows() || self.0.striping().width_before(end) > 1 {
             return Ok(None);

@@ -9,12 +9,14 @@ use std::{
 
 use bytes::Bytes;
 use daos_dsm::{
-    client::{ContainerHandle, DsmError, ObjectAddress, ObjectIo, Parts, ReadPiece, StagedWrite},
+    client::{
+        ContainerHandle, DsmError, ObjectAddress, ObjectIo, OpenedEntry, Parts, ReadPiece, StagedWrite,
+    },
     pool_map::{PoolMap, TargetState},
-    rpc::object::{EnumerateKind, Enumerated, Outcome, PieceKind, ReadRecord, UpdateRecord, flags},
+    rpc::object::{EnumerateKind, Enumerated, Open, Outcome, PieceKind, ReadRecord, UpdateRecord, flags},
 };
 use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType};
-use daos_xstream::{Bug, Class, Env, IoBuffer, Spawn, boxed};
+use daos_xstream::{Bug, Class, Clock, Env, IoBuffer, Spawn, Time, boxed};
 use uuid::Uuid;
 
 use super::{
@@ -543,6 +545,25 @@ impl<E: Env> TargetObjects for Container<E> {
 
     async fn begin_use(&self, at: ObjectAddress, user: u64) -> Result<Vec<u8>, DsrError> {
         Ok(self.objects.begin_use(at, user).await?)
+    }
+
+    async fn open_entry(
+        &self,
+        at: ObjectAddress,
+        dkey: &[u8],
+        akeys: &[&[u8]],
+        open: Open,
+    ) -> Result<OpenedEntry, DsrError> {
+        Ok(self.objects.open_entry(at, dkey, akeys, open).await?)
+    }
+
+    fn is_before(&self, until: Time) -> bool {
+        self.objects.env().clock().now() < until
+    }
+
+    async fn transact_sole(&self, steps: &[Step<'_>], sole: &[u16]) -> Result<(), DsrError> {
+        let Some(leader) = self.leader_of(steps) else { return Ok(()) };
+        Ok(self.objects.transact_sole(leader, parts_of(steps, false), sole).await?)
     }
 
     async fn end_uses(&self, at: ObjectAddress, uses: &[(ObjectId, u64)]) -> Result<(), DsrError> {

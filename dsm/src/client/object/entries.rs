@@ -37,7 +37,9 @@ fn values_of(body: &[u8], count: usize) -> Result<Values, DsmError> {
         return Err(Malformed("other records than were asked for").into());
     }
     let value = |outcome, data: &[u8]| match outcome {
-        Outcome::Value { checksum, .. } if Checksum(crc32c::crc32c(data)) == checksum => Ok(Some(data.to_vec())),
+        Outcome::Value { checksum, .. } if Checksum(crc32c::crc32c(data)) == checksum => {
+            Ok(Some(data.to_vec()))
+        }
         Outcome::Value { .. } => Err(DsmError::BadChecksum),
         Outcome::Miss | Outcome::Punched(_) => Ok(None),
         Outcome::TooLong { .. } | Outcome::Extent { .. } => Err(Malformed("a value is missing").into()),
@@ -84,7 +86,12 @@ impl<E: Env> ObjectIo<E> {
     /// A [transaction](Self::transact) whose first parts get [these flags](flags::SOLE), one value each.
     /// Below feature level 3 nothing is armed, and the other flags are refused like a condition that does not hold.
     #[boxed]
-    pub async fn transact_sole(&self, leader: ObjectAddress, parts: Parts, sole: &[u16]) -> Result<(), DsmError> {
+    pub async fn transact_sole(
+        &self,
+        leader: ObjectAddress,
+        parts: Parts,
+        sole: &[u16],
+    ) -> Result<(), DsmError> {
         if !self.is_old() {
             let mut flagged = parts.clone();
             add_flags(&mut flagged.encoded, sole);

@@ -116,13 +116,16 @@ mod tests {
 
     #[test]
     fn request_and_reply_come_back_and_shorter_ones_are_refused() {
-        let object = |kind| ObjectId::new(kind, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 1, 2));
+        let object =
+            |kind| ObjectId::new(kind, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 1, 2));
         let (open, mut body) = (Open { user: 7, promise: 8, begins: true }, Vec::new());
         encode_open(&mut body, object(ObjectType::Document), b"name", &[b"one", b"two"], open);
         let (fetch, parsed) = Open::parse(&body).expect("parses");
         assert_eq!((fetch.dkey(), fetch.record_count(), parsed), (&b"name"[..], 2, open));
         assert!((0..body.len()).all(|length| Open::parse(&body[..length]).is_err()));
-        for granted in [Granted::default(), Granted { used: Some(object(ObjectType::Array)), is_promised: true }] {
+        for granted in
+            [Granted::default(), Granted { used: Some(object(ObjectType::Array)), is_promised: true }]
+        {
             let reply = [&b"fetched"[..], &granted.to_bytes()].concat();
             assert_eq!(Granted::parse(&reply).expect("parses"), (&b"fetched"[..], granted));
         }

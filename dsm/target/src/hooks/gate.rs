@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use daos_dsm::rpc::target::{Advice, Question};
+use daos_dsm::rpc::{
+    object::Open,
+    target::{Advice, Question},
+};
 use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Container, Error, Pool};
@@ -58,6 +61,15 @@ pub trait Gate<E: Env> {
     /// Notified when an access that was held up may have become possible.
     fn opened(&self) -> &Notify;
 
+    /// Gives the promise that `open` asks for, if it can. The read has passed the gate in this step, and no transaction holds its key.
+    fn promise(&self, access: &Access<'_>, open: Open) -> bool;
+
+    /// Ends the promise of this number early. There may be none.
+    fn end_promise(&self, handle: Uuid, number: u64);
+
+    /// The same for all promises of a use.
+    fn end_promises_of(&self, handle: Uuid, user: u64);
+
     /// Answers a request of the procedure [`GATE`](daos_dsm::rpc::object_procedure::GATE), from a handle that is open.
     fn call(self: Rc<Self>, handle: &Handle<E>, body: &[u8], responder: Responder<E>);
 
@@ -87,6 +99,7 @@ pub struct GateHost<E: Env> {
     target: Weak<Target<E>>,
     transactions: Weak<Transactions>,
     pool: Uuid,
+    is_new: bool,
 }
 
 /// Where the records of a gate are kept, by handle.
@@ -127,6 +140,11 @@ impl<E: Env> GateHost<E> {
     /// The world of the xstream.
     pub fn env(&self) -> &E {
         &self.env
+    }
+
+    /// Whether the vpool had no container when it opened, so that no earlier opening has served a client.
+    pub fn is_new(&self) -> bool {
+        self.is_new
     }
 
     fn target(&self) -> Result<Rc<Target<E>>, Refusal> {
@@ -216,11 +234,13 @@ impl<E: Env> Target<E> {
     pub(crate) fn new_gate(
         &self,
         pool: Uuid,
-        transactions: &Rc<Transactions>,
+        (vpool, transactions): (&Pool<E>, &Rc<Transactions>),
         records: Vec<GateRecord>,
     ) -> Option<Rc<dyn Gate<E>>> {
         let (env, transactions) = (self.env.clone(), Rc::downgrade(transactions));
-        let host = GateHost { env, target: self.this.clone(), transactions, pool };
+        let is_new =
+            vpool.containers().is_ok_and(|all| all.into_iter().all(daos_dsm_base::reserved::is_reserved));
+        let host = GateHost { env, target: self.this.clone(), transactions, pool, is_new };
         self.env.locals().get::<Gates<E>>().map(|gates| (gates.0)(host, records))
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use daos_dsm::rpc::{
-    object::{Note, ObjectRequest, TransactPart, UseOf},
+    object::{FileOfEntry, Note, ObjectRequest, TransactPart, UseOf},
     target::{Advice, Question},
 };
 use daos_dsm_base::refusal::Refusal;
@@ -116,6 +116,12 @@ pub trait Uses<E: Env> {
     /// Begins a use, or ends some. Returns what the user is to know.
     fn change(&self, handle: &Handle<E>, procedure: u8, uses: &[UseOf]) -> Result<Vec<u8>, Failed>;
 
+    /// The regular file that an entry with these akeys and values names.
+    fn file_of<'a>(&self, entry: &mut dyn Iterator<Item = (&'a [u8], &'a [u8])>) -> Option<FileOfEntry>;
+
+    /// Begins a use of `object` if it can, unless the handle has a use of this number. Returns the object of that use.
+    fn open(&self, handle: &Handle<E>, user: u64, object: Option<ObjectId>) -> Option<ObjectId>;
+
     /// Refuses a change that the uses of its object forbid.
     fn check(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>, leaves_note: bool) -> Result<(), Failed>;
 
@@ -128,8 +134,8 @@ pub trait Uses<E: Env> {
     /// These parts of a transaction were made, and their notes stored.
     fn made(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]);
 
-    /// Begins the uses of a transaction that was made, now or before.
-    fn begin_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]);
+    /// Begins and ends the uses of a transaction that was made, now or before.
+    fn change_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]);
 }
 
 /// One opening of a vpool.

@@ -75,6 +75,7 @@ impl<E: Env> Service<E> for Router<E> {
             (object_procedure::LIST_PIECE_BULK, "list_piece_bulk"),
             (object_procedure::LONG_READ, "long_read"),
             (object_procedure::AWAIT_SEALED, "await_sealed"),
+            (object_procedure::OPEN, "open"),
         ]
     }
 

@@ -2,7 +2,10 @@
 
 use std::rc::Rc;
 
-use daos_dsm::{access::Capabilities, rpc::object::UseOf};
+use daos_dsm::{
+    access::Capabilities,
+    rpc::{object::UseOf, object_procedure},
+};
 use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Class, Env, Spawn, rpc::Responder};
 use smallvec::SmallVec;
@@ -32,6 +35,11 @@ impl<E: Env> ObjectService<E> {
             Ok(uses) => uses,
             Err(refusal) => return responder.fail(refusal.status, &refusal.message),
         };
+        if procedure == object_procedure::END_USE
+            && let Some(gate) = self.target.pools.gate(handle.pool)
+        {
+            uses.iter().for_each(|of| gate.end_promises_of(handle.uuid, of.user));
+        }
         let container = handle.container_uuid();
         let keys = move |uses: &[UseOf]| -> Vec<HoldKey> {
             uses.iter().map(|of| hold_key(container, of.object, Part::Object)).collect()

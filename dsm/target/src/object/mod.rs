@@ -45,6 +45,7 @@ mod enumerate;
 mod fetch;
 mod in_use;
 mod lists;
+mod opening;
 mod pieces;
 mod reading;
 pub mod retries;
@@ -169,6 +170,7 @@ impl<E: Env> ObjectService<E> {
             object_procedure::AWAIT_SEALED => return self.await_sealed(handle, body, responder),
             object_procedure::LONG_READ => return self.long_read(handle, body, responder),
             object_procedure::TRANSACT => return self.transact(handle, body, responder),
+            object_procedure::OPEN => return self.open(handle, body, responder),
             object_procedure::GATE => return self.call_gate(handle, body, responder),
             object_procedure::BEGIN_USE | object_procedure::END_USE => {
                 return self.change_use(handle, procedure, body, responder);
@@ -314,6 +316,9 @@ fn check<E: Env>(
     check_permitted(handle, responder, if changes { Capabilities::WRITE } else { Capabilities::READ })?;
     if !changes {
         return Ok(());
+    }
+    if request.has(flags::SOLE) {
+        return Err(Malformed("a flag that only a part of a transaction has").into());
     }
     let epoch = request.epoch();
     if handle.container.pool().env().planted(Bug::ChosenEpoch) {

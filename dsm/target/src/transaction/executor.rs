@@ -35,6 +35,7 @@ use super::{
     holds::HoldKey,
     precedence::Precedence,
     tickets::{Ticket, Tickets},
+    unread::REARMED_MARK,
 };
 use crate::{
     Failed, Handle, Uses, check_awaited,
@@ -218,6 +219,11 @@ impl<E: Env> Executor<E> {
         handle: Uuid,
         parts: &[TransactPart<'_>],
     ) -> Result<(), Failed> {
+        let documents =
+            parts.iter().filter(|part| part.request.object().object_type() == ObjectType::Document);
+        for yielded in documents.flat_map(TransactPart::excepted) {
+            self.pools.gate(pool).inspect(|gate| gate.end_promise(handle, yielded.user));
+        }
         let is_held_up = |part: &&TransactPart<'_>| {
             let access = access_of(container, handle, &part.request, part.changes());
             !self.pools.admits(pool, &access)
@@ -260,6 +266,9 @@ impl<E: Env> Executor<E> {
             }
             checked?;
             self.check_watch(container, &part.request)?;
+            if part.request.has(flags::UNREAD) {
+                self.pools.transactions(container.0)?.unread.check(container.1, &part.request)?;
+            }
             self.uses.check(container, &part.request, part.note().is_some())?;
         }
         for part in parts.iter().take_while(|_| !self.precedence.is_idle()) {
@@ -310,7 +319,13 @@ impl<E: Env> Executor<E> {
             settle((&handle.settling, &handle.transactions), handle.container_uuid(), parts, sealed);
             self.uses.made(at, parts);
         }
-        self.uses.begin_uses(handle, parts);
+        if turn == Turn::New || self.env.has_defect(REARMED_MARK) {
+            handle.transactions.unread.made(at.1, parts);
+        }
+        self.uses.change_uses(handle, parts);
+        for ended in parts.iter().flat_map(TransactPart::ended_uses) {
+            self.pools.gate(handle.pool).inspect(|gate| gate.end_promises_of(handle.uuid, ended.user));
+        }
         Ok(sealed)
     }
 

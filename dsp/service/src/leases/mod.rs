@@ -1,4 +1,5 @@
 //! DSP's service module: on every xstream, each vpool grants the leases of the folders, files and locks whose records lie in it.
+//! Libraries get short [`promises`] in their place.
 //!
 //! # Invariants
 //!
@@ -8,12 +9,12 @@
 
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
-use daos_dsm::{access::Capabilities, alias::alias_of};
+use daos_dsm::{access::Capabilities, alias::alias_of, rpc::object::Open};
 use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
 use daos_dsm_target::{Access, Gate, GateHost, GateRecord, Gates, Handle};
 use daos_dsp::{
     NAME_BYTES_MAX,
-    lease_wire::{Claim, Mode, POLL, Reply, Request, Verb},
+    lease_wire::{Claim, Key, Mode, POLL, Reply, Request, Verb},
 };
 use daos_xstream::{
     Bug, Class, Clock, Defect, Env, Rng, Spawn, Time,
@@ -23,12 +24,23 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
+mod promises;
 mod table;
 
+use promises::{HOLD, Place, Promises, Verdict};
 use table::{Action, Holder, Table};
 
 /// Canary: polls take places for requests.
 const COUNTED_POLL: Defect = Defect::Named("counted-poll");
+
+/// A canary: an entry changes although it was promised.
+pub const BROKEN_PROMISE: Defect = Defect::Named("broken-promise");
+/// A canary: a mount gets a write lease of an entry that was promised.
+pub const LEASED_PROMISE: Defect = Defect::Named("leased-promise");
+/// A canary: a vpool that opens does not wait for the promises of its last opening.
+pub const FORGOTTEN_PROMISES: Defect = Defect::Named("forgotten-promises");
+/// A canary: readers get promises while a change waits.
+pub const ENDLESS_PROMISES: Defect = Defect::Named("endless-promises");
 
 /// How often the table is looked at while a lease or a session is waited for, and otherwise.
 const TICK_BUSY: Duration = Duration::from_millis(20);
@@ -45,14 +57,15 @@ struct Leases<E: Env> {
     /// Names this opening.
     opening: u64,
     table: RefCell<Table>,
+    promises: RefCell<Promises>,
     /// Sessions whose record on media allows write leases.
     writers: RefCell<BTreeSet<(Holder, u64)>>,
     /// Sessions with a poll that takes no place for requests. Each has one at most.
     polling: RefCell<BTreeSet<Holder>>,
     /// A lease was recalled, or a session has begun.
     news: Notify,
-    /// A lease or a session has ended, or a mount has reclaimed.
-    opened: Notify,
+    /// A lease, a session or a promise has ended, or a mount has reclaimed.
+    opened: Rc<Notify>,
 }
 
 impl<E: Env> Leases<E> {
@@ -69,8 +82,20 @@ impl<E: Env> Leases<E> {
             );
         }
         let (opening, (writers, polling, news, opened)) = (env.rng().next_u64(), Default::default());
-        let leases =
-            Rc::new(Self { host, opening, table: RefCell::new(table), writers, polling, news, opened });
+        let promises = RefCell::new(match host.is_new() || env.has_defect(FORGOTTEN_PROMISES) {
+            true => Promises::default(),
+            false => Promises::after_opening(env.clock().now()),
+        });
+        let leases = Rc::new(Self {
+            host,
+            opening,
+            table: RefCell::new(table),
+            promises,
+            writers,
+            polling,
+            news,
+            opened,
+        });
         leases.spawn("end leases", |leases| async move { leases.tend().await });
         leases
     }
@@ -93,6 +118,33 @@ impl<E: Env> Leases<E> {
 
     fn now(&self) -> Time {
         self.host.env().clock().now()
+    }
+
+    /// Whether the promises let a change pass. If not, those who wait are woken when the promises have run out.
+    fn passes_promises(&self, access: &Access<'_>) -> bool {
+        let (env, mut promises) = (self.host.env(), self.promises.borrow_mut());
+        if promises.is_idle() || access.dkey.len() > NAME_BYTES_MAX || env.has_defect(BROKEN_PROMISE) {
+            return true;
+        }
+        let (now, clock, opened) = (self.now(), env.clone(), self.opened.clone());
+        let verdict = promises.judge(place_of(access), now);
+        if verdict == Verdict::FirstHeld {
+            env.scheduler().spawn(Class::Foreground, "wait for promises", async move {
+                clock.clock().sleep_until(now + HOLD).await;
+                opened.notify_all();
+            });
+        }
+        if env.has_defect(ENDLESS_PROMISES) {
+            promises.forget_rests();
+        }
+        verdict == Verdict::Free
+    }
+
+    fn is_promised(&self, container: Uuid, key: &Key) -> bool {
+        let mut promises = self.promises.borrow_mut();
+        !promises.is_idle()
+            && promises.covers(&(container, key.clone()), self.now())
+            && !self.host.env().has_defect(LEASED_PROMISE)
     }
 
     async fn tend(self: &Rc<Self>) {
@@ -192,6 +244,14 @@ impl<E: Env> Leases<E> {
     }
 
     async fn acquire(&self, holder: Holder, session: u64, claim: Claim) -> Result<Reply, Refusal> {
+        // A mount that is denied a lease does not ask again for much longer.
+        let inherited = self.promises.borrow().inherited_until();
+        if let Some(until) = inherited.filter(|until| claim.mode == Mode::Write && self.now() < *until) {
+            self.host.env().clock().sleep_until(until).await;
+            if let Some(refusal) = self.table.borrow().refusal(holder, session, self.opening) {
+                return Ok(refusal);
+            }
+        }
         if claim.mode == Mode::Write && !self.writers.borrow().contains(&(holder, session)) {
             self.table.borrow_mut().allow_writes(holder);
             self.store(holder).await?;
@@ -206,7 +266,8 @@ impl<E: Env> Leases<E> {
         );
         let object = daos_types::ObjectId::from_bytes(&claim.key.object).ok_or(Status::INVALID)?;
         // A transaction that holds a key has passed the gate already.
-        let is_free = !self.host.is_held(holder.0, object, claim.key.dkey.as_deref());
+        let is_free = !self.host.is_held(holder.0, object, claim.key.dkey.as_deref())
+            && !(claim.mode == Mode::Write && self.is_promised(holder.0, &claim.key));
         Ok(match is_free && self.table.borrow_mut().grant(holder, claim, self.now()) {
             true => Reply::Done { opening: self.opening },
             false => Reply::Denied,
@@ -234,6 +295,12 @@ impl<E: Env> Leases<E> {
     }
 }
 
+/// What an access is about. Without a dkey that is the whole document.
+fn place_of(access: &Access<'_>) -> Place {
+    let dkey = (!access.dkey.is_empty()).then(|| access.dkey.to_vec());
+    (access.container, Key { object: access.object.to_bytes(), dkey })
+}
+
 fn check(claim: &Claim, may_write: bool) -> Result<(), Refusal> {
     if claim.key.dkey.as_ref().is_some_and(|dkey| dkey.is_empty() || dkey.len() > NAME_BYTES_MAX) {
         return Err(Refusal::new(Status::INVALID, "a lease of a key that is no name"));
@@ -246,13 +313,37 @@ fn check(claim: &Claim, may_write: bool) -> Result<(), Refusal> {
 
 impl<E: Env> Gate<E> for Leases<E> {
     fn admits(&self, access: &Access<'_>) -> bool {
+        // Both are asked, so that promises run out while leases are recalled.
+        let passes_promises = !access.changes || self.passes_promises(access);
         let mut table = self.table.borrow_mut();
         if table.is_empty() || table.admits(access, self.host.env().planted(Bug::UnrecalledLease), self.now())
         {
-            return true;
+            return passes_promises;
         }
         self.news.notify_all();
         false
+    }
+
+    fn promise(&self, access: &Access<'_>, open: Open) -> bool {
+        // A primary that has lost its engine's lease may have a successor already.
+        if !(1..=NAME_BYTES_MAX).contains(&access.dkey.len()) || !self.host.is_in_service() {
+            return false;
+        }
+        let (place, mut table) = (place_of(access), self.table.borrow_mut());
+        (table.is_empty() || !table.has_writer(place.0, &place.1))
+            && self.promises.borrow_mut().give(place, access.handle, open, self.now())
+    }
+
+    fn end_promise(&self, handle: Uuid, number: u64) {
+        if self.promises.borrow_mut().end((handle, number)) {
+            self.opened.notify_all();
+        }
+    }
+
+    fn end_promises_of(&self, handle: Uuid, user: u64) {
+        if self.promises.borrow_mut().end_of_user(handle, user) {
+            self.opened.notify_all();
+        }
     }
 
     fn opened(&self) -> &Notify {

@@ -220,6 +220,13 @@ impl Table {
             .filter(|(_, session)| session.state == State::Reclaiming)
     }
 
+    /// Whether any handle may hold a write lease that covers a key.
+    pub(super) fn has_writer(&mut self, container: Uuid, key: &Key) -> bool {
+        let writes = |(handle, id): &(Uuid, u64)| self.lease((container, *handle), *id).mode == Mode::Write;
+        self.overlapping(container, key).iter().any(writes)
+            || self.reclaimers(container).any(|(_, session)| session.may_write)
+    }
+
     /// Grants a lease to an active session, if nothing is in its way.
     pub(super) fn grant(&mut self, holder: Holder, claim: Claim, now: Time) -> bool {
         let (container, session) = (holder.0, &self.sessions[&holder]);

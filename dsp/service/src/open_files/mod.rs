@@ -4,11 +4,12 @@ use std::{cell::OnceCell, rc::Rc};
 
 use daos_dsm::rpc::{
     Malformed,
-    object::{ObjectRequest, TransactPart, UseOf},
+    object::{FileOfEntry, ObjectRequest, TransactPart, UseOf},
     object_procedure,
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_target::{Chore, Failed, Handle, Reservation, UseHost, UseModule, UseTable, Uses};
+use daos_types::ObjectId;
 use daos_vos::{Error, Pool};
 use daos_xstream::{Defect, Env};
 use uuid::Uuid;
@@ -91,6 +92,14 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
         }
     }
 
+    fn file_of<'a>(&self, entry: &mut dyn Iterator<Item = (&'a [u8], &'a [u8])>) -> Option<FileOfEntry> {
+        daos_dsp::file_of_entry(entry)
+    }
+
+    fn open(&self, handle: &Handle<E>, user: u64, object: Option<ObjectId>) -> Option<ObjectId> {
+        self.open_object(handle, user, object)
+    }
+
     fn check(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>, leaves_note: bool) -> Result<(), Failed> {
         if leaves_note {
             self.check_note(at, request.object())?;
@@ -112,10 +121,11 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
         self.take_notes(at, parts);
     }
 
-    fn begin_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) {
+    fn change_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) {
         for of in parts.iter().flat_map(TransactPart::uses) {
             // A call that is repeated may be about what others have removed since. Its user finds that out.
             let _ = self.begin_use(handle, of);
         }
+        parts.iter().flat_map(TransactPart::ended_uses).for_each(|of| self.end_use_soon(handle, of));
     }
 }

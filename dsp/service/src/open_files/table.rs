@@ -56,6 +56,8 @@ impl InUse {
 pub(super) struct Uses {
     pub container: Uuid,
     pub by_slot: BTreeMap<u32, UseOf>,
+    /// Slots by the number of their user. Of equal numbers the last one counts.
+    by_number: BTreeMap<u64, u32>,
     free: Vec<u32>,
     /// Slots that the container holds.
     pub written: BTreeSet<u32>,
@@ -63,7 +65,8 @@ pub(super) struct Uses {
 
 impl Uses {
     fn of(container: Uuid) -> Self {
-        Self { container, by_slot: BTreeMap::new(), free: Vec::new(), written: BTreeSet::new() }
+        let (by_slot, by_number, free, written) = Default::default();
+        Self { container, by_slot, by_number, free, written }
     }
 
     /// The slot that the next use gets.
@@ -90,6 +93,7 @@ impl State {
         let uses = self.handles.entry(handle).or_insert_with(|| Uses::of(container));
         uses.free.retain(|free| *free != slot);
         uses.by_slot.insert(slot, of);
+        uses.by_number.insert(of.user, slot);
         let object = self.objects.entry((container, of.object)).or_default();
         let _charge = self.ledger.charge(handle, Resource::Files, 1);
         object.users.push(User { handle, number: of.user, slot, _charge });
@@ -113,6 +117,9 @@ impl State {
     pub fn end(&mut self, (container, handle): (Uuid, Uuid), slot: u32) -> bool {
         let Entry::Occupied(mut uses) = self.handles.entry(handle) else { return false };
         let Some(of) = uses.get_mut().by_slot.remove(&slot) else { return false };
+        if uses.get().by_number.get(&of.user) == Some(&slot) {
+            uses.get_mut().by_number.remove(&of.user);
+        }
         match uses.get().by_slot.is_empty() {
             true => drop(uses.remove()),
             false => uses.get_mut().free.push(slot),
@@ -183,6 +190,18 @@ impl Users {
         let state = self.0.borrow();
         let users = &state.objects.get(key)?.users;
         users.iter().find(|user| (user.handle, user.number) == (handle, number)).map(|user| user.slot)
+    }
+
+    /// The object that the user of this number uses.
+    pub fn used_by(&self, handle: Uuid, number: u64) -> Option<ObjectId> {
+        let state = self.0.borrow();
+        let uses = state.handles.get(&handle)?;
+        Some(uses.by_slot.get(uses.by_number.get(&number)?)?.object)
+    }
+
+    /// Whether a use is in the store.
+    pub fn is_written(&self, handle: Uuid, slot: u32) -> bool {
+        self.0.borrow().handles.get(&handle).is_some_and(|uses| uses.written.contains(&slot))
     }
 
     /// What the users of an object are told.

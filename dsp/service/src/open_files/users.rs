@@ -189,13 +189,54 @@ impl<E: Env> OpenFiles<E> {
         Ok(users.told(&key))
     }
 
-    /// Ends a use; there may be none.
+    /// See [`Uses::open`](daos_dsm_target::Uses::open).
+    pub(super) fn open_object(
+        &self,
+        handle: &Handle<E>,
+        user: u64,
+        object: Option<ObjectId>,
+    ) -> Option<ObjectId> {
+        // A request that comes late must not end or move a use on which its client relies.
+        let earlier = self.users_of(handle.pool).ok()?.used_by(handle.uuid, user);
+        earlier.or_else(|| {
+            object.filter(|object| self.begin_use(handle, UseOf { object: *object, user }).is_ok())
+        })
+    }
+
+    /// Ends a use; there may be none. A client that has not heard which file it has opened names the folder in its place.
     pub(super) fn end_use(&self, handle: &Handle<E>, of: UseOf) -> Result<(), Failed> {
-        let key = (handle.container_uuid(), of.object);
-        match self.users_of(handle.pool)?.slot_of(&key, handle.uuid, of.user) {
-            Some(slot) => self.end_slot(handle.pool, &handle.container, (key.0, handle.uuid), slot),
+        let users = self.users_of(handle.pool)?;
+        let slot_of = |object| users.slot_of(&(handle.container_uuid(), object), handle.uuid, of.user);
+        let is_folder = of.object.object_type() == ObjectType::Document;
+        match slot_of(of.object)
+            .or_else(|| slot_of(users.used_by(handle.uuid, of.user).filter(|_| is_folder)?))
+        {
+            Some(slot) => {
+                self.end_slot(handle.pool, &handle.container, (handle.container_uuid(), handle.uuid), slot)
+            }
             None => Ok(()),
         }
+    }
+
+    /// The same in a step that cannot wait for the store. A use that is written down ends in the background.
+    pub(super) fn end_use_soon(&self, handle: &Handle<E>, of: UseOf) {
+        let Ok(users) = self.users_of(handle.pool) else { return };
+        let (pool, store, uuid) = (handle.pool, handle.container.clone(), handle.uuid);
+        let key = (handle.container_uuid(), of.object);
+        let Some(slot) = users.slot_of(&key, uuid, of.user) else { return };
+        if !users.is_written(uuid, slot) {
+            return drop(self.end_slot(pool, &store, (key.0, uuid), slot));
+        }
+        let (files, Ok(opening)) = (self.clone(), self.host.opening(pool)) else { return };
+        self.env.scheduler().spawn(Class::Foreground, "end a use", async move {
+            let end = || match users.slot_of(&key, uuid, of.user) {
+                Some(slot) => files.end_slot(pool, &store, (key.0, uuid), slot),
+                None => Ok(()),
+            };
+            if let Err(refusal) = opening.run(files.host.with_room(store.pool(), pool, &end)).await {
+                tracing::debug!(handle = %alias_of(uuid), error = refusal.message, "a use lasts until its handle is closed");
+            }
+        });
     }
 
     fn end_slot(
@@ -206,9 +247,7 @@ impl<E: Env> OpenFiles<E> {
         slot: u32,
     ) -> Result<(), Failed> {
         let users = self.users_of(pool)?;
-        let is_written =
-            users.0.borrow().handles.get(&handle).is_some_and(|uses| uses.written.contains(&slot));
-        if is_written {
+        if users.is_written(handle, slot) {
             let (oldest, key) = (store.oldest_readable()?, key_of_use(handle, slot));
             let _ = store.reserved_transaction(|tx| put_own(tx, uses(), oldest, &key, None))?;
             users.0.borrow_mut().set_written(handle, slot, false);

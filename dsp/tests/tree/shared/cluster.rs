@@ -70,12 +70,24 @@ impl Cluster {
 
     /// The same, with a pool of so many bytes.
     pub fn sized(seed: u64, targets: u32, packed_attributes: bool, bytes: u64) -> Self {
-        Self::made(seed, targets, packed_attributes, bytes, None)
+        Self::made(seed, targets, packed_attributes, bytes, None, Config::default())
     }
 
     /// A system that works at this feature level. The seed is odd.
     pub fn of_level(seed: u64, targets: u32, bytes: u64, feature_level: u32) -> Self {
-        Self::made(seed, targets, true, bytes, Some(feature_level))
+        Self::made(seed, targets, true, bytes, Some(feature_level), Config::default())
+    }
+
+    /// A cluster in a world with other latencies or limits.
+    pub fn in_world(seed: u64, targets: u32, packed_attributes: bool, config: Config) -> Self {
+        Self::made(seed, targets, packed_attributes, 256 << 20, None, config)
+    }
+
+    /// Tells how many requests about objects the engines have got, until one of them restarts.
+    pub fn counter(&self) -> impl Fn() -> u64 + use<> {
+        let envs = self.engines.iter().flat_map(|engine| (0..self.targets).map(|core| engine.env(core)));
+        let endpoints: Vec<_> = envs.map(|env| Endpoint::of(&env).expect("it serves")).collect();
+        move || endpoints.iter().map(Endpoint::object_requests).sum()
     }
 
     fn made(
@@ -84,8 +96,9 @@ impl Cluster {
         packed_attributes: bool,
         bytes: u64,
         feature_level: Option<u32>,
+        world: Config,
     ) -> Self {
-        let sim = Simulation::new(seed, Config::default());
+        let sim = Simulation::new(seed, world);
         let (engines, targets) = if seed.is_multiple_of(2) { (1, targets) } else { (targets, 1) };
         let engines: Vec<Node> = (0..engines).map(|_| sim.add_node(targets)).collect();
         engines.iter().for_each(Node::trust);
@@ -236,6 +249,11 @@ impl Tree {
     /// The tree as it was at an epoch.
     pub async fn mount_at(&self, epoch: Epoch) -> Fs<Container<SimEnv>> {
         Fs::mount(&Container::new(&self.container), options(&self.env, Some(epoch))).await.expect("mounted")
+    }
+
+    /// The time of its world.
+    pub fn now(&self) -> daos_xstream::Time {
+        self.env.clock().now()
     }
 
     /// Lets time pass.

@@ -1,6 +1,7 @@
 //! One tree, many processes: the stories of the design, with a whole engine and its clients in the simulator.
 
 mod attributes;
+mod closing;
 mod cluster;
 mod content_versions;
 mod credits;
@@ -11,6 +12,7 @@ mod locks;
 mod mounts;
 mod new_folders;
 mod open_files;
+mod opening;
 mod posix;
 mod removed;
 mod scans;

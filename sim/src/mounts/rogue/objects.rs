@@ -3,15 +3,16 @@
 use daos_dsm::rpc::{
     history::DifferencesRequest,
     object::{
-        EPOCH_NOW, Enumerate, EnumerateKind, HEADER_BYTES, Note, Procedure, REQUEST_DATA_BYTES_MAX,
-        ReadRecord, UpdateRecord, UseOf, Watched, anchor_after, encode_enumerate, encode_fetch, encode_part,
-        encode_places, encode_punch, encode_query, encode_transact, encode_update, encode_use, encode_watch,
-        flags,
+        EPOCH_NOW, Enumerate, EnumerateKind, HEADER_BYTES, Note, Open, Procedure, REQUEST_DATA_BYTES_MAX,
+        ReadRecord, UpdateRecord, UseOf, Watched, anchor_after, encode_enumerate, encode_fetch, encode_open,
+        encode_part, encode_places, encode_punch, encode_query, encode_transact, encode_update, encode_use,
+        encode_watch, flags,
     },
     object_procedure,
     pieces::PieceRequest,
     transit,
 };
+use daos_dsp::layout::akey;
 use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_xstream::{Access, IoBuffer, PeerId, RemoteBuffer, rpc::Endpoint};
 use daos_xstream_sim::{SimEnv, SimExposed};
@@ -163,6 +164,7 @@ fn change(draft: &mut Draft<'_>, procedure: Procedure, is_part: bool) -> Vec<u8>
                     | flags::PLACES
                     | flags::NEWEST),
         );
+        bits |= some_flags(memory, 0, flags::SOLE);
         bits |= if is_watched { flags::WATCHED } else { 0 };
         let data = Vec::from_iter(records.iter().map(UpdateRecord::data)).concat();
         let is_bulk = !is_part && (data.len() > 12_000 || memory.one_in(4));
@@ -323,6 +325,16 @@ pub(super) fn uses(draft: &mut Draft<'_>) -> Vec<u8> {
     for _ in 0..memory.length().min(65) {
         encode_use(&mut body, UseOf { object: memory.object(), user: memory.number("").max(1) });
     }
+    body
+}
+
+pub(super) fn open(draft: &mut Draft<'_>) -> Vec<u8> {
+    let (memory, mut body) = (draft.memory, Vec::new());
+    let (object, other) = (memory.object(), memory.key());
+    let akeys = [akey::ATTRIBUTES, akey::MODE, akey::OBJECT, akey::DATA, &other];
+    let akeys = Vec::from_iter(akeys.into_iter().cycle().take(memory.pick(&[0, 1, 5, 5, 5, 17])));
+    let open = Open { user: memory.number(""), promise: memory.number(""), begins: !memory.one_in(3) };
+    encode_open(&mut body, object, &dkey_in(memory, object), &akeys, open);
     body
 }
 

@@ -234,6 +234,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         object::TRANSACT => objects::transact,
         object::BEGIN_USE => objects::uses,
         object::END_USE => objects::uses,
+        object::OPEN => objects::open,
         object::GATE => any::<lease_wire::Request>,
         object::WATCH => objects::watch,
         object::CHECK_WATCHES => objects::stamps,
