@@ -31,7 +31,7 @@ pub fn stack<E: Env>() {
         dsm::ContainerHandle<E>: commit_all;
         dsm::Service<E>: pool_connect;
         dsm::PoolHandle<E>: container_claim container_create container_open query refresh_map;
-        dsr::Array<Objects<E>>: places punch punch_range shape size steps_to_punch steps_to_remove
+        dsr::Array<Objects<E>>: places punch punch_range shape size steps_to_punch_some steps_to_remove
             steps_to_write versions width write_in_order write_ordered;
         dsr::ChangeList<E>: next;
         dsr::Container<E>: allocate_numbers has_patch last_change learn_room newest_change;
@@ -52,7 +52,7 @@ pub fn stack<E: Env>() {
             read_chunk seek set_attributes set_extended_attribute size stat stored_bytes sync test_lock unlock
             refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
-            create_filled edit scan versions;
+            create_filled edit make_files_dynamic scan versions;
         fs::Fs<Objects<E>>: account counted_at distrust_sums folder_usage path_of_account quotas quotas_of
             folders_of_linked set_limits stop_accounting;
         fs::accounting::Watch<E>: renew;

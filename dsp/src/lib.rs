@@ -59,7 +59,7 @@ pub use fs::{Fs, Options, Store};
 #[doc(hidden)]
 pub use lease::wire as lease_wire;
 #[doc(hidden)]
-pub use timed::edits::BLIND_EDIT;
+pub use timed::{cuts::UNSIZED_CUT, edits::BLIND_EDIT};
 pub use timed::{
     edits::{Edit, Seen},
     file_locks::{FileLock, LockKind},

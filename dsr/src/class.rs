@@ -282,6 +282,12 @@ pub fn fixed(class: ObjectClass) -> ObjectClass {
     dynamic.and_then(|schema| Schema { family: Family::Computed, ..schema }.class()).unwrap_or(class)
 }
 
+/// The class like this one whose arrays widen as they grow. `None` for an affinity class, whose place would be lost.
+pub fn dynamic(class: ObjectClass) -> Option<ObjectClass> {
+    let schema = Schema::of(class).ok().filter(|schema| schema.family != Family::Affinity)?;
+    Schema { family: Family::Dynamic, ..schema }.class()
+}
+
 /// The class of files for which nobody names one, where `rd_fac` of so many `domains` may fail.
 ///
 /// It is the widest code that leaves one domain over for repairs, and has a quarter of parity at least. Without one, files are copied.
@@ -356,6 +362,8 @@ mod tests {
         let refused = Schema::for_type(dynamic, ObjectType::Document);
         assert_eq!(refused, Err(ClassError::NotDynamic("DYN_RP_2GX".to_owned())));
         assert_eq!((class_name(fixed(dynamic)), fixed(S4)), ("RP_2GX".to_owned(), S4));
+        assert_eq!([fixed(dynamic), dynamic].map(super::dynamic), [Some(dynamic); 2]);
+        assert_eq!(super::dynamic(class_by_name("AFF_S1").expect("a class")), None);
     }
 
     #[test]

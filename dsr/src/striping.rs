@@ -85,6 +85,12 @@ impl Striping {
         ((offset / self.cell_bytes % width + first) % width) as u32
     }
 
+    /// The shards that hold the bytes before `end`: the first one, and how many follow each other from there, round robin.
+    pub(crate) fn run_before(&self, end: u64) -> (u32, u32) {
+        let shards = u64::from(self.width_before(end)).min(end.div_ceil(self.cell_bytes));
+        (self.shard_of_offset(0), shards as u32)
+    }
+
     /// The cells that `range` touches, in order; one piece if there is one shard.
     pub fn pieces(&self, range: Range<u64>) -> impl Iterator<Item = Piece> + use<> {
         let (striping, is_whole) = (*self, self.shards == 1);

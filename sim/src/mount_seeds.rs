@@ -87,10 +87,12 @@ fn is_flawless(world: &World, arguments: &Arguments) -> bool {
 fn tell_rates(arguments: &Arguments) -> bool {
     if !arguments.json {
         say!(
-            "{:>7} {:>12} {:>12} {:>21} {:>11} {:>27}",
+            "{:>7} {:>16} {:>6} {:>15} {:>6} {:>21} {:>11} {:>27}",
             "Targets",
-            "Write, MiB/s",
-            "Read, MiB/s",
+            "MiB/s: SX, write",
+            "read",
+            "widening, write",
+            "read",
             "Creates/s: slow cores",
             "slow drives",
             "slow cores, 64 callers each"
@@ -100,9 +102,11 @@ fn tell_rates(arguments: &Arguments) -> bool {
         match scaling::measure(*targets) {
             Ok(rates) if arguments.json => say!("{}", serde_json::to_string(&rates).expect("plain data")),
             Ok(rates) => say!(
-                "{targets:>7} {:>12.1} {:>12.1} {:>21.0} {:>11.0} {:>27.0}",
+                "{targets:>7} {:>16.1} {:>6.1} {:>15.1} {:>6.1} {:>21.0} {:>11.0} {:>27.0}",
                 rates.write_mib_per_second,
                 rates.read_mib_per_second,
+                rates.widening_write_mib_per_second,
+                rates.widening_read_mib_per_second,
                 rates.creates_per_second,
                 rates.creates_per_second_on_slow_drives,
                 rates.creates_per_second_by_more_callers

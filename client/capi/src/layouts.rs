@@ -35,12 +35,14 @@ struct Info {
 
 async fn info_of(entry: &Entry) -> Result<Info, Fault> {
     let (inode, format) = (entry.what()?.stat().await?, entry.mount.fs.superblock().options);
+    // C has no number for a dynamic class. Programs that name none are told the fixed form, which the superblock has.
+    let reported = |class| if class == entry.mount.fs.file_class() { format.file_class } else { class };
     let within = |class| if inode.file_type == FileType::Directory { number_of(class) } else { 0 };
     Ok(Info {
-        class: number_of(inode.object.class()),
+        class: number_of(reported(inode.object.class())),
         chunk_bytes: inode.options.chunk_bytes.unwrap_or(format.chunk_bytes).into(),
         folder_class: within(format.directory_class),
-        file_class: within(inode.options.class.unwrap_or(format.file_class)),
+        file_class: within(inode.options.class.map_or(format.file_class, reported)),
         object: object_id(inode.object),
     })
 }

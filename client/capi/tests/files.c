@@ -291,6 +291,25 @@ truncating_lookups(dfs_t *dfs)
 	OK(dfs_release(file));
 }
 
+/* Its files widen, and C has no number for such a class. */
+static void
+file_system_without_a_class(void)
+{
+	dfs_t	      *dfs;
+	dfs_obj_t     *file;
+	dfs_obj_info_t info;
+	dfs_attr_t     format;
+
+	OK(dfs_connect(pool, NULL, "widening", O_RDWR | O_CREAT, NULL, &dfs));
+	file = make(dfs, NULL, "file", S_IFREG, NULL);
+	OK(dfs_query(dfs, &format));
+	OK(dfs_obj_get_info(dfs, file, &info));
+	CHECK(info.doi_oclass_id != 0 && info.doi_oclass_id == format.da_file_oclass_id);
+	OK(dfs_release(file));
+	OK(dfs_disconnect(dfs));
+	OK(dfs_destroy(pool, NULL, "widening", 0, NULL));
+}
+
 static void
 together(void)
 {
@@ -322,6 +341,7 @@ together(void)
 		moves(session.dfs);
 		truncating_lookups(session.dfs);
 		snapshots_and_owner(session.dfs);
+		file_system_without_a_class();
 		EXPECT(dfs_destroy(pool, NULL, "files", 0, NULL), EBUSY);
 	}
 	OK(dfs_disconnect(session.dfs));

@@ -13,7 +13,7 @@ use crate::rpc::{
     object::{
         EPOCH_NOW, Enumerate, EnumerateKind, Enumerated, Note, Procedure, QueryReply, REQUEST_DATA_BYTES_MAX,
         ReadRecord, TRANSACT_BYTES_MAX, USES_AT_ONCE, UpdateRecord, UseOf, encode_enumerate, encode_fetch,
-        encode_newest, encode_part, encode_places_below, encode_punch, encode_query, encode_transact,
+        encode_flagged_query, encode_part, encode_places_below, encode_punch, encode_query, encode_transact,
         encode_update, encode_use, flag_parts, flags, parse_enumerated,
     },
     object_procedure as procedure,
@@ -30,6 +30,7 @@ mod pieces;
 mod staging;
 mod watches;
 mod ways;
+mod widths;
 
 use calls::Calls;
 pub use entries::OpenedEntry;
@@ -112,6 +113,8 @@ pub struct ObjectIo<E: Env> {
 #[derive(Default)]
 struct Shared {
     ways: Ways,
+    /// A vpool has served a request that needs feature level 3. A system never goes back.
+    has_level_3: Cell<bool>,
     /// Memory for bodies.
     scratch: RefCell<Vec<Vec<u8>>>,
     /// A connection was lost: the service may think that the handle's owner is gone.
@@ -478,7 +481,7 @@ impl<E: Env> ObjectIo<E> {
 
     /// The epoch of a shard's newest change, but at most `epoch`; 0 if nothing is left of the shard.
     pub async fn newest_change(&self, at: ObjectAddress, epoch: Epoch) -> Result<Epoch, DsmError> {
-        let encode = |body: &mut Vec<u8>, _| encode_newest(body, at.object, epoch);
+        let encode = |body: &mut Vec<u8>, _| encode_flagged_query(body, at.object, epoch, flags::NEWEST);
         let reply = self.exchange(at, procedure::QUERY, None, &encode).await.1?;
         Ok(Epoch(QueryReply::parse(reply.body())?.end()))
     }

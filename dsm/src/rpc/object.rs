@@ -36,10 +36,12 @@ mod open;
 mod tests;
 mod transact;
 mod watch;
+mod width;
 
-pub(crate) use encode::{CALL_PLACE, encode_newest, encode_places_below, set_call, set_gathered, set_remote};
+pub(crate) use encode::{CALL_PLACE, encode_places_below, set_call, set_gathered, set_remote};
 pub use encode::{
-    ReadRecord, UpdateRecord, encode_fetch, encode_places, encode_punch, encode_query, encode_update,
+    ReadRecord, UpdateRecord, encode_fetch, encode_flagged_query, encode_places, encode_punch, encode_query,
+    encode_update,
 };
 pub use enumerate::{
     Enumerate, EnumerateHeader, EnumerateKind, EnumerateReply, Enumerated, EnumeratedEntry, anchor_after,
@@ -57,6 +59,7 @@ pub use transact::{
     parse_parts,
 };
 pub use watch::{HEAD_BYTES, WATCHES_AT_ONCE, Watch, Watched, encode_watch, parse_stamps, parse_watch};
+pub use width::{index_table, parse_width};
 
 /// Most bytes of data that one request may move.
 pub const REQUEST_DATA_BYTES_MAX: u64 = 16 << 20;
@@ -106,6 +109,8 @@ pub mod flags {
     pub const ENDS_USE: u16 = 16384;
     /// The flags by which a sole writer of a file knows its size. Only parts of a transaction have them, from feature level 3 on.
     pub const SOLE: u16 = ARMS | UNREAD | ENDS_USE;
+    /// Query: also tell the [width](super::QueryReply::width) of the array. From feature level 3 on.
+    pub const WIDTH: u16 = 1 << 15;
 }
 
 /// The fixed part of update, fetch, punch and query.
@@ -371,7 +376,7 @@ impl<'a> ObjectRequest<'a> {
                     | flags::GATHERED
             }
             Procedure::Note => flags::LAST_WINS | flags::GATHERED,
-            Procedure::Query => flags::NEWEST,
+            Procedure::Query => flags::NEWEST | flags::WIDTH,
         };
         if flags & !allowed != 0 {
             return Err(Malformed("a flag that does not belong there"));

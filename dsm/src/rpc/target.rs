@@ -8,7 +8,7 @@
 //! * An order may be repeated: it names all that it is about, and says what shall be, not what shall change.
 //! * A target believes only the services. It asks them by a [`Question`], and never a client.
 
-use daos_types::{Cookie, Epoch, EpochRange};
+use daos_types::{Cookie, Epoch, EpochRange, ObjectId};
 use daos_xstream::Address;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -391,6 +391,15 @@ pub enum Order {
     /// Tell the revoked handles whose closes are not known to be complete. The answer is [`Answer::Revoked`] or
     /// [`Answer::TooMany`]. From feature level 3 on.
     UnfinishedCloses,
+    /// From the vpool that removes an array to that of its first shard: tell [`Answer::Width`]. From feature level 3 on.
+    Width {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+        /// The array.
+        array: ObjectId,
+    },
 }
 
 /// The place of a close among those of one pool under one leader.
@@ -488,6 +497,8 @@ pub enum Answer {
     Margin(u64),
     /// The list does not fit into a message.
     TooMany,
+    /// On how many shards an array lies. `None`: that is not known any more.
+    Width(Option<u32>),
 }
 
 /// What a target asks the services.

@@ -83,7 +83,7 @@ pub use hooks::{
     uses::{Caps, Chore, OpenFileLimits, OpenVpool, Reservation, UseHost, UseModule, UseTable, Uses},
 };
 pub use hosting::{Host, HostSetup, Orders, StartHost, start};
-pub use object::{Failed, check_awaited};
+pub use object::{Failed, UNSETTLED_WIDTH, check_awaited};
 pub use orders::{counts::OrderCounts, peers::Peers};
 pub use shared::Ask;
 pub use space::aging::AgingUsage;

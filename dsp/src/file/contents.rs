@@ -83,7 +83,11 @@ impl<T: Store> OpenFile<T> {
             steps.insert(0, entry.at.step_to_clear(&[akey::DATA])?);
         }
         if entry.has_array(&self.shared) && (inode.writing || inode.size > end) {
-            steps.extend(self.array().steps_to_punch(end.max(self.first_block())..ARRAY_BYTES_MAX).await?);
+            let beyond = end.max(self.first_block())..ARRAY_BYTES_MAX;
+            let Some(cut) = self.shared.steps_to_cut(self.array(), &entry, beyond).await? else {
+                return Ok(false);
+            };
+            steps.extend(cut);
         }
         let [size, modified, changed] = [end, now, inode.next_change(now)].map(u64::to_le_bytes);
         let records: [Record<'_>; 5] = [

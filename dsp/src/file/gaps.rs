@@ -110,8 +110,9 @@ impl<T: Store> OpenFile<T> {
         range.start.max(self.first_block())..range.end.min(ARRAY_BYTES_MAX)
     }
 
+    /// A range on more shards than one transaction takes is removed from some of them at a time.
     async fn punch_timed(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
-        let beyond = self.in_array(&range);
+        let (beyond, mut shards_done) = (self.in_array(&range), 0);
         loop {
             let found = self.entry().await?;
             let entry = &found;
@@ -135,11 +136,14 @@ impl<T: Store> OpenFile<T> {
                 same.push(akey::DATA);
                 steps.push(entry.at.step_to_clear(&[akey::DATA])?);
             }
-            if has_array && !beyond.is_empty() {
-                steps.extend(self.array().steps_to_punch(beyond.clone()).await?);
-            }
+            let (punches, next) = match has_array && !beyond.is_empty() {
+                true => self.array().steps_to_punch_some(beyond.clone(), shards_done).await?,
+                false => (Vec::new(), None),
+            };
+            steps.extend(punches);
             if self.try_change(&found, (&same, &records), steps).await? {
-                return Ok(());
+                let Some(next) = next else { return Ok(()) };
+                shards_done = next;
             }
         }
     }

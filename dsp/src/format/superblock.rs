@@ -13,6 +13,8 @@ use crate::{FsError, file::FIRST_BLOCK_BYTES_MAX, format::stored::Form};
 pub(crate) const PARAMETERS: &[u8] = b"parameters";
 /// akey: first object number that was given to nobody, 8 bytes.
 pub(crate) const NEXT_NUMBER: &[u8] = b"next";
+/// akey: if it has a value, new files get the dynamic form of the file class. Releases up to 0.3.0 do not look for it.
+pub(crate) const DYNAMIC: &[u8] = b"dynamic";
 
 const MAGIC: [u8; 8] = *b"DAOS-DSP";
 const VERSION: u16 = 1;
@@ -50,6 +52,7 @@ pub struct FormatOptions {
     /// Class of directories.
     pub directory_class: ObjectClass,
     /// Class of files' arrays. If it is [`UNSET`], a new file system takes [what suits its pool](daos_dsr::class::usual_for_files).
+    /// In a timed container its files then get the [dynamic form](crate::Fs::file_class) of that class.
     pub file_class: ObjectClass,
     /// The size from which files get parity instead of copies, if their class has some.
     pub threshold: Threshold,
@@ -58,7 +61,7 @@ pub struct FormatOptions {
 }
 
 impl Default for FormatOptions {
-    /// Directories on one target each (listing one asks one target), files on all of them.
+    /// Directories on one target each (listing one asks one target), files on as many as their size needs.
     fn default() -> Self {
         Self {
             chunk_bytes: 1 << 20,

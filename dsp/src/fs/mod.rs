@@ -28,7 +28,7 @@ use crate::{
         inode::akeys_without_data,
         layout::{self, FileOptions},
         stored::Form,
-        superblock::{FormatOptions, NEXT_NUMBER, PARAMETERS},
+        superblock::{DYNAMIC, FormatOptions, NEXT_NUMBER, PARAMETERS},
     },
     fs::{
         locks::{LockKey, Locks, Turn},
@@ -37,6 +37,7 @@ use crate::{
     timed::{rename::Manner, spread::KnownParts, uses::Uses},
 };
 
+mod file_class;
 pub(crate) mod locks;
 pub(crate) mod weak_map;
 
@@ -90,6 +91,8 @@ pub(crate) struct Shared<T> {
     pub(crate) spreads_folders: Cell<bool>,
     /// The superblock is known to have the feature of homes and links.
     has_homes: Cell<bool>,
+    /// The superblock had the akey [`DYNAMIC`] at the mount, or this mount has set it.
+    is_dynamic: Cell<bool>,
 }
 
 impl<T: Store> Shared<T> {
@@ -148,7 +151,7 @@ impl<T: Store> Shared<T> {
         if self.is_timed() {
             number = layout::number_with_home(number, at.address()?.ordinal);
         }
-        let object = layout::file_object(options.class.unwrap_or(usual.file_class), stamp, number);
+        let object = layout::file_object(options.class.unwrap_or_else(|| self.file_class()), stamp, number);
         Ok(self.targets.with_room(object.with_threshold(options.threshold.or(usual.threshold))))
     }
 
@@ -214,6 +217,7 @@ impl<T: Store> Fs<T> {
         root: Attributes,
         options: &Options,
     ) -> Result<(), FsError> {
+        let is_dynamic = format.file_class == class::UNSET && options.epochs.is_timed();
         if format.file_class == class::UNSET {
             format.file_class = class::usual_for_files(targets.rd_fac(), targets.failure_units());
         }
@@ -239,7 +243,8 @@ impl<T: Store> Fs<T> {
         root.update(epoch, OWN_DKEY, if is_timed { NEW_FOLDER } else { &[(ALIVE, b"1")] }).await?;
         let superblock = Superblock { options: format, created: now }.encode(is_timed);
         let next = FIRST_NUMBER.to_le_bytes();
-        let records: [(&[u8], &[u8]); 2] = [(PARAMETERS, &superblock), (NEXT_NUMBER, &next)];
+        let mut records: Vec<(&[u8], &[u8])> = vec![(PARAMETERS, &superblock), (NEXT_NUMBER, &next)];
+        records.extend(is_dynamic.then_some(file_class::IS_DYNAMIC));
         document.update(epoch, layout::SUPERBLOCK_DKEY, &records).await?;
         drop(ticket);
         options.epochs.sync(targets).await?;
@@ -258,7 +263,8 @@ impl<T: Store> Fs<T> {
             }
         };
         let document = Rc::new(Document::open(targets, layout::superblock_object())?);
-        let fetched = document.fetch(epoch, layout::SUPERBLOCK_DKEY, &[PARAMETERS, NEXT_NUMBER]).await?;
+        let fetched =
+            document.fetch(epoch, layout::SUPERBLOCK_DKEY, &[PARAMETERS, NEXT_NUMBER, DYNAMIC]).await?;
         let mut values = fetched.into_iter().map(daos_dsr::client::Fetched::value);
         let parameters = values.next().flatten();
         let parameters = parameters.ok_or_else(|| {
@@ -293,6 +299,7 @@ impl<T: Store> Fs<T> {
             parts: KnownParts::default(),
             spreads_folders: Cell::new(true),
             has_homes: Cell::new(Superblock::has_homes(&parameters)),
+            is_dynamic: Cell::new(values.next().flatten().is_some() && options.epochs.is_timed()),
             superblock,
             options,
             given_up,

@@ -224,7 +224,11 @@ impl<E: Env> Inner<E> {
         extents: BTreeMap<u64, Vec<u8>>,
         marked: Result<(), FsError>,
     ) -> Result<(), FsError> {
-        let array = marked.and_then(|()| Ok(Array::open(&self.shared.targets, node.object())?));
+        // The array of an open file remembers its width, so it need not ask to widen in each round.
+        let array = marked.and_then(|()| match node.handle() {
+            Some(file) => Ok(file.0.array.clone()),
+            None => Ok(Rc::new(Array::open(&self.shared.targets, node.object())?)),
+        });
         let write = async |(offset, bytes): (u64, Vec<u8>)| {
             let (weight, room, bytes) = (weight_of(&bytes), room_of(&bytes), Bytes::from(bytes));
             let write = async || {

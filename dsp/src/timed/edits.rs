@@ -319,7 +319,8 @@ impl<T: Store> Attempt<'_, T> {
                     None => array.size(Epoch::MAX).await?,
                 };
                 if reached > size {
-                    let steps = array.steps_to_punch(size.max(shared.first_block())..ARRAY_BYTES_MAX).await?;
+                    let beyond = size.max(shared.first_block())..ARRAY_BYTES_MAX;
+                    let steps = shared.steps_to_cut_at_once((&array, &from.name), beyond).await?;
                     steps.iter().for_each(|step| self.transaction.add(step));
                 }
                 // The new note takes the place of the one that has an orphan removed.

@@ -10,9 +10,9 @@
 
 use std::rc::Rc;
 
-use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Condition, Document, DsrError, Punch, Record};
+use daos_dsr::client::{Change, Condition, Document, DsrError, Punch, Record};
 use daos_types::ObjectId;
-use daos_xstream::rpc::Status;
+use daos_xstream::{boxed, rpc::Status};
 
 use crate::{
     FileType, FsError, Inode,
@@ -198,7 +198,8 @@ impl<T: Store> Shared<T> {
     }
 
     /// Adds the steps that keep a file with these records for its users. Returns its place among the orphans.
-    pub(crate) fn keep_orphan(
+    #[boxed]
+    pub(crate) async fn keep_orphan(
         &self,
         transaction: &mut Transaction<'_>,
         file: ObjectId,
@@ -210,15 +211,8 @@ impl<T: Store> Shared<T> {
             dkey: file.to_string().into_bytes(),
         };
         transaction.at(&at, Vec::new(), Change::Set(records))?;
-        // Its users may write an array meanwhile.
-        let array = Array::open(&self.targets, file)?;
-        let mut removal = array.steps_to_remove_later()?;
-        removal.push(at.document.step(&at.dkey, Vec::new(), Change::Remove(Punch::Dkey(&at.dkey)))?);
-        transaction.add(&self.step_for_users(
-            file,
-            Vec::new(),
-            Change::Note(&encode_place(&at), &removal),
-        )?);
+        let entry = at.document.step(&at.dkey, Vec::new(), Change::Remove(Punch::Dkey(&at.dkey)))?;
+        self.free_after_last_use(transaction, (file, &encode_place(&at)), entry).await?;
         Ok(at)
     }
 
@@ -243,30 +237,10 @@ impl<T: Store> Shared<T> {
             FileType::Directory => self.end_folder(transaction, inode.object).await,
             FileType::Symlink => Ok(()),
             FileType::File if in_use => {
-                self.keep_orphan(transaction, inode.object, &entry.stored.records()).map(drop)
+                self.keep_orphan(transaction, inode.object, &entry.stored.records()).await.map(drop)
             }
             FileType::File => self.remove_data(transaction, entry).await,
         }
-    }
-
-    async fn remove_data(&self, transaction: &mut Transaction<'_>, entry: &Read<T>) -> Result<(), FsError> {
-        let (inode, has_array) = (&entry.inode, entry.has_array(self));
-        let array = Array::open(&self.targets, inode.object)?;
-        let unused = self.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?;
-        transaction.add(&unused);
-        let end = if inode.writing { ARRAY_BYTES_MAX } else { inode.size };
-        let steps = match array.steps_to_remove_before(end)? {
-            Some(_) if !has_array => Vec::new(),
-            // Its home frees the data afterwards, so the other vpools take no part in the transaction.
-            Some(steps) if steps.iter().any(|step| step.at.ordinal != unused.at.ordinal) => {
-                transaction.add(&self.step_for_users(inode.object, Vec::new(), Change::Note(&[], &steps))?);
-                Vec::new()
-            }
-            Some(steps) => steps,
-            None => array.steps_to_remove(has_array).await?,
-        };
-        steps.iter().for_each(|step| transaction.add(step));
-        Ok(())
     }
 
     /// After a name was removed: a handle of this mount that is no use finds the file no more.

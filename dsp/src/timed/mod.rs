@@ -35,8 +35,10 @@ use crate::{
 
 pub(crate) mod attempts;
 mod closing;
+pub(crate) mod cuts;
 pub(crate) mod edits;
 pub(crate) mod file_locks;
+mod freeing;
 pub(crate) mod in_use;
 pub(crate) mod links;
 mod old_names;
@@ -322,9 +324,10 @@ impl<T: Store> Shared<T> {
                     false => None,
                 };
                 let steps = match narrow {
-                    Some(steps) => steps,
-                    None => array.steps_to_punch(beyond).await?,
+                    None => self.steps_to_cut(&array, &entry, beyond).await?,
+                    narrow => narrow,
                 };
+                let Some(steps) = steps else { continue };
                 steps.iter().for_each(|step| transaction.add(step));
             }
             self.step_to_yield(after.object)?.iter().for_each(|step| transaction.add(step));

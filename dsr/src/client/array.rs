@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::{Env, IoBuffer, boxed};
+use daos_xstream::{Env, IoBuffer, both, boxed};
 
 use super::{
     ARRAY_BYTES_MAX, ArrayShape, Change, Container, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
@@ -11,9 +11,13 @@ use super::{
 };
 use crate::striping::Piece;
 
+mod cutting;
 mod in_order;
+mod walk;
 
+pub use cutting::Tail;
 pub use in_order::CellOrder;
+pub use walk::{ArrayRemoval, Walk};
 
 /// A byte array, striped over the shards in cells.
 #[derive(Debug)]
@@ -211,17 +215,20 @@ impl<T: TargetObjects> Array<T> {
         self.0.shard(0)
     }
 
-    /// The steps of a transaction that remove the bytes of a range. They are refused if the array gets wider meanwhile.
-    #[boxed]
-    pub async fn steps_to_punch(&self, range: Range<u64>) -> Result<Vec<Step<'_>>, DsrError> {
-        let width = self.1.width(&self.0, Epoch::MAX, range.end).await?;
-        let shards = self.0.striping().shards_of(range.clone(), width);
-        let mut steps = self.0.steps_to_punch(shards, Punch::Range(range.start, range.end))?;
+    /// The steps of a transaction that remove a range from some shards. They are refused if the array is wider than `width` by then.
+    fn steps_to_punch_on(
+        &self,
+        shards: &[u32],
+        range: Range<u64>,
+        width: u32,
+    ) -> Result<Vec<Step<'_>>, DsrError> {
+        let mut steps =
+            self.0.steps_to_punch(shards.iter().copied(), Punch::Range(range.start, range.end))?;
         steps.extend(self.1.step_to_stay(&self.0, width, range.end)?);
         Ok(steps)
     }
 
-    /// The same without a request, for a dynamic array that is thought to end at `end`, within its first shard. `None` for other arrays.
+    /// The steps that remove a range, without a request, from a dynamic array that is thought to end at `end`, within its first shard. `None` for other arrays.
     #[boxed]
     #[doc(hidden)]
     pub async fn steps_to_punch_narrow(
@@ -307,11 +314,11 @@ impl<T: TargetObjects> Array<T> {
         Ok(steps)
     }
 
-    /// The steps, without conditions, that remove an array whose bytes lie before `end`. `None` for a dynamic array, whose width has to be read.
+    /// The steps, without conditions, that remove an array whose bytes lie before `end`. `None` if its width has to be read.
     pub fn steps_to_remove_before(&self, end: u64) -> Result<Option<Vec<Step<'static>>>, DsrError> {
         let striping = self.0.striping();
         let steps = || self.0.steps_to_punch(striping.shards_of(0..end, striping.shards()), Punch::Object);
-        (!self.0.grows()).then(steps).transpose()
+        self.is_never_widened().then(steps).transpose()
     }
 
     /// How many shards it uses at `epoch`, at most. They are the first ones of its layout.
@@ -323,17 +330,33 @@ impl<T: TargetObjects> Array<T> {
     /// One more than the highest offset that holds data at `epoch`: the maximum over the shards.
     #[boxed]
     pub async fn size(&self, epoch: Epoch) -> Result<u64, DsrError> {
-        self.0
-            .repeat(async || {
-                let shards = self.0.shards(0..self.width(epoch).await?)?;
-                let queries = shards.into_iter().map(|shard| self.0.targets().query(shard, epoch)).collect();
-                let mut size = 0;
-                for answer in all(queries).await {
-                    size = size.max(answer?.size);
+        let ask = async || {
+            self.0.learn_layout().await?;
+            let Some(known) = self.1.known_width(&self.0) else {
+                let ends = self.ends(epoch, 0..self.0.striping().shards()).await?;
+                return Ok(ends.into_iter().max().unwrap_or(0));
+            };
+            // The width lies beside the first shard, and comes with its answer.
+            let first = self.0.targets().query_with_width(self.first_shard()?, epoch);
+            let (first, others) = both(first, self.ends(epoch, 1..known)).await;
+            let ((first, told), others) = (first?, others?);
+            let width = match told {
+                Some(width) => {
+                    self.1.learn(width);
+                    width.min(self.0.striping().shards())
                 }
-                Ok(size)
-            })
-            .await
+                None => self.width(epoch).await?,
+            };
+            let further = self.ends(epoch, known..width).await?;
+            Ok(others.into_iter().chain(further).fold(first.size, u64::max))
+        };
+        self.0.repeat(ask).await
+    }
+
+    /// Where the data of each of these shards ends.
+    async fn ends(&self, epoch: Epoch, shards: impl IntoIterator<Item = u32>) -> Result<Vec<u64>, DsrError> {
+        let queries = self.0.shards(shards)?.into_iter().map(|shard| self.0.targets().query(shard, epoch));
+        all(queries.collect()).await.into_iter().map(|answer| Ok(answer?.size)).collect()
     }
 
     /// Removes all bytes. Earlier epochs keep them.

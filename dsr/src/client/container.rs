@@ -5,6 +5,7 @@ use std::{
     collections::BTreeSet,
     ops::{Deref, Range},
     rc::Rc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,7 +14,10 @@ use daos_dsm::{
         ContainerHandle, DsmError, ObjectAddress, ObjectIo, OpenedEntry, Parts, ReadPiece, StagedWrite,
     },
     pool_map::{PoolMap, TargetState},
-    rpc::object::{EnumerateKind, Enumerated, Open, Outcome, PieceKind, ReadRecord, UpdateRecord, flags},
+    rpc::object::{
+        EnumerateKind, Enumerated, Open, Outcome, PieceKind, ReadRecord, TRANSACT_PARTS_MAX, UpdateRecord,
+        flags,
+    },
 };
 use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType};
 use daos_xstream::{Bug, Class, Clock, Env, IoBuffer, Spawn, Time, boxed};
@@ -35,12 +39,13 @@ pub struct Container<E: Env> {
     room: Rc<Room>,
     /// Of every change.
     flags: u16,
+    parts_max: usize,
 }
 
 impl<E: Env> Clone for Container<E> {
     fn clone(&self) -> Self {
         let (objects, placement, room) = (self.objects.clone(), self.placement.clone(), self.room.clone());
-        Self { objects, placement, room, flags: self.flags }
+        Self { objects, placement, room, ..*self }
     }
 }
 
@@ -54,7 +59,13 @@ impl<E: Env> Container<E> {
             placement = Placement::new(map.version(), placement.targets()[..there].to_vec());
         }
         let placement = Rc::new(RefCell::new(Rc::new(placement)));
-        Self { objects, placement, room: Rc::default(), flags: flags::LAST_WINS }
+        Self {
+            objects,
+            placement,
+            room: Rc::default(),
+            flags: flags::LAST_WINS,
+            parts_max: TRANSACT_PARTS_MAX,
+        }
     }
 
     /// Asks where the pool has room for new objects. Without this the first ones may go to full targets.
@@ -83,6 +94,13 @@ impl<E: Env> Container<E> {
     /// The same, with changes that are acknowledged only once they survive any crash.
     pub fn durable(&self) -> Self {
         Self { flags: self.flags | flags::DURABLE, ..self.clone() }
+    }
+
+    /// The same, with a lower limit on the steps of a transaction. So a test needs no pool of thousands of vpools.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_parts_max(&self, parts_max: usize) -> Self {
+        Self { parts_max: parts_max.min(TRANSACT_PARTS_MAX), ..self.clone() }
     }
 
     /// The epoch of a key's newest version, and whether that version is a value and not a removal.
@@ -237,6 +255,21 @@ fn condition<'a>(condition: &Condition<'a>) -> UpdateRecord<'a> {
 }
 
 impl<E: Env> Container<E> {
+    fn check_parts(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
+        let removed = |step: &Step<'_>| match step.change {
+            Change::Note(_, removal) => removal.len(),
+            _ => 0,
+        };
+        match steps.iter().map(removed).fold(steps.len(), usize::max) {
+            parts if parts <= self.parts_max => Ok(()),
+            parts => Err(DsrError::Target {
+                status: daos_xstream::rpc::Status::INVALID.0,
+                message: format!("a transaction has at most {} parts, not {parts}", self.parts_max),
+                in_doubt: false,
+            }),
+        }
+    }
+
     fn leader_of(&self, steps: &[Step<'_>]) -> Option<ObjectAddress> {
         let claim = |step: &&Step<'_>| {
             (
@@ -341,6 +374,19 @@ impl<E: Env> TargetObjects for Container<E> {
 
     fn is_timed(&self) -> bool {
         self.handle().is_timed()
+    }
+
+    fn parts_max(&self) -> usize {
+        self.parts_max
+    }
+
+    async fn walks_layouts(&self, at: ObjectAddress) -> Result<bool, DsrError> {
+        Ok(self.objects.has_level_3(at).await?)
+    }
+
+    async fn timer(&self, time: Duration) {
+        let clock = self.objects.env().clock();
+        clock.sleep_until(clock.now() + time).await;
     }
 
     fn planted(&self, bug: Bug) -> bool {
@@ -521,11 +567,13 @@ impl<E: Env> TargetObjects for Container<E> {
 
     async fn transact(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
         let Some(leader) = self.leader_of(steps) else { return Ok(()) };
+        self.check_parts(steps)?;
         Ok(self.objects.transact(leader, parts_of(steps, false)).await?)
     }
 
     async fn transact_adding(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
         let Some(leader) = self.leader_of(steps) else { return Ok(()) };
+        self.check_parts(steps)?;
         Ok(self.objects.transact(leader, parts_of(steps, true)).await?)
     }
 
@@ -563,6 +611,7 @@ impl<E: Env> TargetObjects for Container<E> {
 
     async fn transact_sole(&self, steps: &[Step<'_>], sole: &[u16]) -> Result<(), DsrError> {
         let Some(leader) = self.leader_of(steps) else { return Ok(()) };
+        self.check_parts(steps)?;
         Ok(self.objects.transact_sole(leader, parts_of(steps, false), sole).await?)
     }
 
@@ -599,6 +648,15 @@ impl<E: Env> TargetObjects for Container<E> {
     async fn query(&self, at: ObjectAddress, epoch: Epoch) -> Result<ObjectQuery, DsrError> {
         let reply = self.objects.query(at, epoch, None).await?;
         Ok(ObjectQuery { exists: reply.exists(), size: reply.end() })
+    }
+
+    async fn query_with_width(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+    ) -> Result<(ObjectQuery, Option<u32>), DsrError> {
+        let reply = self.objects.query_with_width(at, epoch).await?;
+        Ok((ObjectQuery { exists: reply.exists(), size: reply.end() }, reply.width()))
     }
 
     async fn refresh_map(&self) -> Result<(), DsrError> {

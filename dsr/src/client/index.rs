@@ -11,21 +11,25 @@
 
 use std::cell::Cell;
 
+use daos_dsm::rpc::object::{index_table, parse_width};
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::{Bug, Env, boxed};
+use daos_xstream::{Bug, Defect, Env, boxed};
 
 use super::{
-    Change, Condition, Container, DsrError, Fetched, ObjectAddress, Punch, Step, TargetObjects, held,
-    object::Object,
+    ARRAY_BYTES_MAX, Change, Condition, Container, DsrError, Fetched, ObjectAddress, Punch, Step,
+    TargetObjects, held, object::Object,
 };
-use crate::class::{S1, SX, object_id};
+use crate::class::{S1, object_id};
+
+/// A canary: a cut passes although its array has become wider than the shards that it punches.
+pub const UNGUARDED_CUT: Defect = Defect::Named("unguarded-cut");
 
 /// The key of the first number that was not given out.
 const NEXT_NUMBER: &[u8] = b"next";
 
 /// The ID of the table.
 pub(super) fn table() -> ObjectId {
-    object_id(ObjectType::KeyValue, SX, (u32::MAX, u64::MAX, u64::MAX))
+    index_table()
 }
 
 /// The shard of the table that has the entries of an object.
@@ -145,11 +149,19 @@ impl Entry {
             return Ok(most);
         }
         if let Some(bytes) = fetch(array, epoch, &self.key).await? {
-            let width = bytes.try_into().ok().and_then(|bytes| u32::try_from(u64::from_le_bytes(bytes)).ok());
-            let width = width.ok_or_else(|| DsrError::corrupt("the width", array.id()))?;
-            self.width.update(|known| known.max(width));
+            self.learn(parse_width(&bytes).ok_or_else(|| DsrError::corrupt("the width", array.id()))?);
         }
         Ok(most.min(self.width.get()))
+    }
+
+    /// How many shards the array is known to use. `None` if it can use no more than that.
+    pub fn known_width<T: TargetObjects>(&self, array: &Object<T>) -> Option<u32> {
+        self.lacking(array, ARRAY_BYTES_MAX).map(|_| self.width.get())
+    }
+
+    /// Remembers a width that is stored durably.
+    pub fn learn(&self, width: u32) {
+        self.width.update(|known| known.max(width));
     }
 
     /// Returns once the bytes before `end` may be written.
@@ -162,10 +174,10 @@ impl Entry {
         let Some(width) = self.lacking(array, end) else { return Ok(()) };
         let value = u64::from(width).to_le_bytes();
         let records = [(&self.key[..], &value[..])];
-        let raise = async || array.targets().change(self.step(array, width, Change::Set(&records))?).await;
-        // If it is refused, somebody else has written further.
-        held(array.repeat(raise).await)?;
-        self.width.update(|known| known.max(width));
+        let step = || self.step(array, width - 1, Change::Set(&records));
+        // Of the ranks that write one file, only the first commits. The others are refused once its change is durable.
+        held(array.repeat(async || array.targets().change(step()?).await).await)?;
+        self.learn(width);
         Ok(())
     }
 
@@ -187,7 +199,8 @@ impl Entry {
         width: u32,
         end: u64,
     ) -> Result<Option<Step<'_>>, DsrError> {
-        let may_grow = width < array.striping().width_before(end);
+        let may_grow =
+            width < array.striping().width_before(end) && !array.targets().has_defect(UNGUARDED_CUT);
         may_grow.then(|| self.step(array, width, Change::Nothing)).transpose()
     }
 

@@ -27,7 +27,7 @@ mod transaction;
 
 pub use daos_dsm::client::{ObjectAddress, StagedWrite};
 
-pub use array::{Array, CellOrder, ReadOutcome};
+pub use array::{Array, ArrayRemoval, CellOrder, ReadOutcome, Tail, Walk};
 pub use changes::{ChangeList, ChangesCursor, Compared};
 pub use container::{Container, placement_of};
 pub use document::{
@@ -39,6 +39,8 @@ pub use document::{
 pub use epochs::{Epochs, Ticket};
 pub use error::DsrError;
 pub use index::ArrayShape;
+#[doc(hidden)]
+pub use index::UNGUARDED_CUT;
 pub use kv::Kv;
 pub use listing::ObjectList;
 pub use object::{Anchor, Page, ShardPlace, places_of};

@@ -104,7 +104,7 @@ impl<T: TargetObjects> Object<T> {
         self.schema.family == Family::Dynamic && self.targets.is_timed()
     }
 
-    fn current_layout(&self) -> Ref<'_, (Rc<Placement>, Layout)> {
+    pub(super) fn current_layout(&self) -> Ref<'_, (Rc<Placement>, Layout)> {
         let placement = self.targets.placement();
         if self.layout.borrow().0.map_version() != placement.map_version() {
             let layout = placement.layout(self.id, &self.schema);

@@ -1,11 +1,11 @@
 //! What DSR needs of the layer below: objects of single targets, reached by (map ordinal, object ID).
 
-use std::{future::Future, ops::Range, rc::Rc};
+use std::{future::Future, ops::Range, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use daos_dsm::{
     client::{ObjectAddress, OpenedEntry, StagedWrite},
-    rpc::object::{Open, flags},
+    rpc::object::{Open, TRANSACT_PARTS_MAX, flags},
 };
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Bug, IoBuffer, Time, rpc::Status};
@@ -205,6 +205,21 @@ pub trait TargetObjects: Clone + 'static {
 
     /// Whether targets give the epochs. Only then changes can have conditions.
     fn is_timed(&self) -> bool;
+
+    /// Most steps of a transaction, and of the removal in a note.
+    fn parts_max(&self) -> usize {
+        TRANSACT_PARTS_MAX
+    }
+
+    /// Whether every vpool understands a [walk](super::Walk) in a note. The first call may ask the vpool of `at`.
+    fn walks_layouts(&self, _at: ObjectAddress) -> impl Future<Output = Result<bool, DsrError>> {
+        async { Ok(false) }
+    }
+
+    /// Returns after `time`. Targets without a clock never do.
+    fn timer(&self, _time: Duration) -> impl Future<Output = ()> {
+        std::future::pending()
+    }
 
     /// Whether the simulator has planted this bug.
     fn planted(&self, _bug: Bug) -> bool {
@@ -409,6 +424,15 @@ pub trait TargetObjects: Clone + 'static {
 
     /// Asks for an object as a whole.
     fn query(&self, at: ObjectAddress, epoch: Epoch) -> impl Future<Output = Result<ObjectQuery, DsrError>>;
+
+    /// The same for the first shard of a dynamic array. The answer may bring the array's width.
+    fn query_with_width(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+    ) -> impl Future<Output = Result<(ObjectQuery, Option<u32>), DsrError>> {
+        async move { Ok((self.query(at, epoch).await?, None)) }
+    }
 
     /// Asks for the newest pool map: the pool may have grown.
     fn refresh_map(&self) -> impl Future<Output = Result<(), DsrError>> {

@@ -246,6 +246,14 @@ impl Layout {
         self.span.start + place
     }
 
+    /// Its span, and how far each shard lies behind the one before. `None` if the shards are drawn.
+    pub(crate) fn stride(&self) -> Option<(Range<u32>, u32)> {
+        match self.places {
+            Places::Drawn(_) => None,
+            Places::Walked { step, .. } => Some((self.span.clone(), step)),
+        }
+    }
+
     /// The ordinals of all shards, in order.
     pub fn ordinals(&self) -> impl Iterator<Item = u32> {
         (0..self.shard_count).map(|shard| self.ordinal(shard))

@@ -3,6 +3,8 @@
 use std::{cell::Cell, time::Duration};
 
 use daos_dsp::{FsError, Kind, NewEntry};
+use daos_dsr::class::SX;
+use daos_types::ObjectClass;
 use daos_xstream::{Clock, Env, join_all};
 use daos_xstream_sim::{Node, SimEnv, Stopped};
 use serde::Serialize;
@@ -25,10 +27,14 @@ const CREATES: [u64; 2] = [7000, 4000];
 pub struct Rates {
     /// Engines, with one target each.
     pub targets: usize,
-    /// One process writes a file through a mount with write-back, and syncs it.
+    /// One process writes a file of the class `SX` through a mount with write-back, and syncs it.
     pub write_mib_per_second: f64,
     /// One process reads that file.
     pub read_mib_per_second: f64,
+    /// The same write for a file that widens, as those of a new file system do. Its first 16 MiB lie on one target.
+    pub widening_write_mib_per_second: f64,
+    /// One process reads that file.
+    pub widening_read_mib_per_second: f64,
     /// 64 callers create in one folder through the library, on targets with slow processors.
     pub creates_per_second: f64,
     /// The same on targets with slow drives.
@@ -40,9 +46,12 @@ pub struct Rates {
 /// Measures a pool of so many targets.
 pub fn measure(targets: usize) -> Result<Rates, Stopped> {
     let drive = |speed| move |engine: &Node| engine.disk().set_speed(speed);
-    let [write, read] = limited(targets, drive(STREAM_DRIVE_BYTES_PER_SECOND), async move |env, files| {
-        stream(env, files, STREAM_BYTES_PER_TARGET * targets as u64).await
-    })?;
+    let stream_of = |class| {
+        limited(targets, drive(STREAM_DRIVE_BYTES_PER_SECOND), async move |env, files| {
+            stream(env, files, class, STREAM_BYTES_PER_TARGET * targets as u64).await
+        })
+    };
+    let ([write, read], [widening_write, widening_read]) = (stream_of(Some(SX))?, stream_of(None)?);
     let slow_core = |engine: &Node| engine.slow_down(CREATE_POLL);
     let by = |callers| async move |env: &SimEnv, files| create(env, files, callers).await;
     let creates = limited(targets, slow_core, by(CALLERS))?;
@@ -53,6 +62,8 @@ pub fn measure(targets: usize) -> Result<Rates, Stopped> {
         targets,
         write_mib_per_second: mib / write.as_secs_f64(),
         read_mib_per_second: mib / read.as_secs_f64(),
+        widening_write_mib_per_second: mib / widening_write.as_secs_f64(),
+        widening_read_mib_per_second: mib / widening_read.as_secs_f64(),
         creates_per_second: CREATES[1] as f64 / creates.as_secs_f64(),
         creates_per_second_on_slow_drives: CREATES[1] as f64 / logged.as_secs_f64(),
         creates_per_second_by_more_callers: CREATES[1] as f64 / crowded.as_secs_f64(),
@@ -74,9 +85,16 @@ fn limited<R: 'static>(
 }
 
 /// The times to write a file, and to read it.
-async fn stream(env: &SimEnv, files: Files, bytes: u64) -> Result<[Duration; 2], FsError> {
+async fn stream(
+    env: &SimEnv,
+    files: Files,
+    class: Option<ObjectClass>,
+    bytes: u64,
+) -> Result<[Duration; 2], FsError> {
     let (mount, data, clock) = (mount(files, true), vec![7; TRANSFER_BYTES], env.clock());
-    let (file, ..) = mount.create(&mount.root(), b"stream", NewEntry::new(Kind::File, attributes())).await?;
+    let mut new = NewEntry::new(Kind::File, attributes());
+    new.attributes.options.class = class;
+    let (file, ..) = mount.create(&mount.root(), b"stream", new).await?;
     let begun = clock.now();
     for offset in (0..bytes).step_by(TRANSFER_BYTES) {
         mount.write(&file, offset, &data).await?;

@@ -442,7 +442,7 @@ pub enum FilesystemCommand {
         /// daos://POOL/CONT/PATH, or a path on a mount
         path: String,
         /// Object class, such as S1 (one target), SX (all of them), DYN_SX (more as it grows), AFF_S1 (the maker's node) or EC_4P1GX (with parity).
-        #[arg(long, value_name = "CLASS", required_unless_present_any = ["chunk_size", "ec_threshold"])]
+        #[arg(long, value_name = "CLASS", required_unless_present_any = ["chunk_size", "ec_threshold", "dynamic"])]
         oclass: Option<String>,
         /// What programs should read and write at once: a power of two from 4KiB on.
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
@@ -450,6 +450,9 @@ pub enum FilesystemCommand {
         /// Files of a class EC_… are copied below this size, and encoded from it on: a power of two.
         #[arg(long, value_name = "SIZE")]
         ec_threshold: Option<Threshold>,
+        /// Give new files of the whole file system the DYN_ form of its class. The path is its root. Running mounts follow when they are mounted again.
+        #[arg(long, conflicts_with_all = ["oclass", "chunk_size", "ec_threshold"])]
+        dynamic: bool,
     },
     /// What a mount of dfuse knows and holds open.
     Query {

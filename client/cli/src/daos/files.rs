@@ -148,7 +148,10 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
             streams::put(client, &path.parse()?, input.as_deref(), append).await
         }
         FilesystemCommand::GetAttr { path } => options::get(client, &options::place_of(&path)?).await,
-        FilesystemCommand::SetAttr { path, oclass, chunk_size, ec_threshold } => {
+        FilesystemCommand::SetAttr { path, dynamic: true, .. } => {
+            options::set_dynamic(client, &options::place_of(&path)?).await
+        }
+        FilesystemCommand::SetAttr { path, oclass, chunk_size, ec_threshold, .. } => {
             options::set(
                 client,
                 &options::place_of(&path)?,

@@ -21,12 +21,12 @@ use super::{
 pub async fn get(client: &Client, place: &Remote) -> Result<Answer, Failure> {
     let found = async |fs: &FileSystem| {
         let inode = fs.stat(&place.path).await.map_err(failure)?;
-        Ok((inode, fs.superblock().options))
+        Ok((inode, fs.superblock().options, fs.file_class()))
     };
-    let (inode, format) = place.read(client, found).await?;
+    let (inode, format, usual_class) = place.read(client, found).await?;
     let (class, threshold) = match inode.file_type {
         FileType::File => (inode.object.class(), inode.object.threshold()),
-        _ => (inode.options.class.unwrap_or(format.file_class), inode.options.threshold.or(format.threshold)),
+        _ => (inode.options.class.unwrap_or(usual_class), inode.options.threshold.or(format.threshold)),
     };
     let has_parity =
         Schema::of(class).is_ok_and(|schema| matches!(schema.redundancy, Redundancy::Erasure { .. }));
@@ -67,6 +67,22 @@ pub async fn set(
         }
         let set = SetAttributes { options: Some(new.or(inode.options)), ..SetAttributes::default() };
         fs.set_attributes(&place.path, set).await.map_err(failure)
+    });
+    changed.await?;
+    Ok(Answer::new(json!({ "path": place.path }), ""))
+}
+
+/// `set-attr --dynamic`.
+pub async fn set_dynamic(client: &Client, place: &Remote) -> Result<Answer, Failure> {
+    let changed = place.write(client, async |fs: &FileSystem| {
+        if fs.stat(&place.path).await.map_err(failure)?.object != fs.root().object() {
+            let message = format!(
+                "{}: --dynamic is for a whole file system; name its root, or give this path a class with --oclass DYN_SX",
+                place.path
+            );
+            return Err(Failure::new(22, message));
+        }
+        fs.make_files_dynamic().await.map_err(failure)
     });
     changed.await?;
     Ok(Answer::new(json!({ "path": place.path }), ""))

@@ -48,11 +48,11 @@ fn values_of(body: &[u8], count: usize) -> Result<Values, DsmError> {
 }
 
 impl<E: Env> ObjectIo<E> {
-    fn is_old(&self) -> bool {
+    pub(super) fn is_old(&self) -> bool {
         self.env().clock().now() < self.shared.old_until.get()
     }
 
-    fn note_old(&self) {
+    pub(super) fn note_old(&self) {
         self.shared.old_until.set(self.env().clock().now() + OLD_FOR);
     }
 

@@ -239,9 +239,9 @@ pub(crate) fn encode_places_below(
     encode(body, object, epoch, flags::PLACES, dkey, parts, None, |_, _| {});
 }
 
-/// Appends the body of a query to `body` that asks when an object was last changed.
-pub(crate) fn encode_newest(body: &mut Vec<u8>, object: ObjectId, epoch: Epoch) {
-    encode(body, object, epoch, flags::NEWEST, b"", std::iter::empty, None, |_, _| {});
+/// Appends the body of a query to `body` whose flags ask for something else than the end of an array, or for more.
+pub fn encode_flagged_query(body: &mut Vec<u8>, object: ObjectId, epoch: Epoch, flags: u16) {
+    encode(body, object, epoch, flags, b"", std::iter::empty, None, |_, _| {});
 }
 
 /// Appends the body of a punch to `body`: of the object or of the distribution key, as `flags` says, or of the records.

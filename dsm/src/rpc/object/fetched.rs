@@ -282,14 +282,27 @@ fn data_of(pieces: &[FetchedPiece]) -> u64 {
 #[repr(C)]
 pub struct QueryReply {
     exists: u8,
-    reserved: [u8; 7],
+    reserved: [u8; 3],
+    /// 0: not told.
+    width: U32,
     end: U64,
 }
 
 impl QueryReply {
     /// The reply for an object that is there or not, and the end of the data of its array.
     pub fn new(exists: bool, end: u64) -> Self {
-        Self { exists: exists.into(), reserved: [0; 7], end: U64::new(end) }
+        Self { exists: exists.into(), reserved: [0; 3], width: U32::ZERO, end: U64::new(end) }
+    }
+
+    /// The same with the width of the array.
+    #[must_use]
+    pub fn with_width(self, width: Option<u32>) -> Self {
+        Self { width: U32::new(width.unwrap_or(0)), ..self }
+    }
+
+    /// On how many shards the array lies at the epoch. `None` without the flag [`WIDTH`](super::flags::WIDTH), or if the stored value is no width.
+    pub fn width(&self) -> Option<u32> {
+        Some(self.width.get()).filter(|width| *width > 0)
     }
 
     /// Takes the body of a reply apart.

@@ -15,12 +15,12 @@ use std::{
 
 use daos_dsm::rpc::{
     object::{FileOfEntry, Note, ObjectRequest, TransactPart, UseOf},
-    target::{Advice, Question},
+    target::{Advice, Answer, Order, Question},
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_types::{Epoch, ObjectId};
 use daos_vos::{Batch, Error, Pool};
-use daos_xstream::{Env, join_all};
+use daos_xstream::{Env, join_all, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
@@ -230,6 +230,27 @@ impl<E: Env> UseHost<E> {
         work: &dyn Fn() -> Result<(), Failed>,
     ) -> Result<(), Refusal> {
         self.retries.with_room(vpool, pool, work).await
+    }
+
+    /// The width of an array whose first shard is at `ordinal`. `None`: it was lost, alone or with its vpool.
+    pub async fn width(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        ordinal: u32,
+        array: ObjectId,
+    ) -> Result<Option<u32>, Refusal> {
+        let target = self.target.upgrade().ok_or_else(|| self.pools.absence(pool))?;
+        let (siblings, order) = (&target.siblings, Order::Width { pool, container, array });
+        let answer = match siblings.index_here(pool, ordinal) {
+            _ if ordinal == siblings.ordinal(pool) => return target.width_of((pool, container), array).await,
+            _ if self.pools.is_lost(pool, ordinal) => return Ok(None),
+            Some(index) => Peers::new(&target.env).ask(index, order).await?,
+            None => siblings.ask_far(pool, ordinal, order).await?,
+        };
+        match answer {
+            Answer::Width(width) => Ok(width),
+            other => Err(Refusal::new(Status::INTERNAL, format!("a vpool answered {other:?}"))),
+        }
     }
 
     /// Has each vpool make its parts, durably and without holding keys. With `holds_snapshots`, snapshots wait for all of them.

@@ -143,5 +143,6 @@ pub(super) fn query<E: Env>(
             return Ok(None);
         }
     }
-    Ok(Some(QueryReply::new(exists, end)))
+    let width = if request.has(flags::WIDTH) { super::width::read(container, object, epoch)? } else { None };
+    Ok(Some(QueryReply::new(exists, end).with_width(width)))
 }

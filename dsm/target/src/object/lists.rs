@@ -5,12 +5,15 @@ use std::rc::Rc;
 use daos_dsm::{
     access::Capabilities,
     rpc::{
-        object::{Enumerate, ObjectRequest, Procedure, QueryReply},
+        object::{Enumerate, ObjectRequest, Procedure, QueryReply, flags},
         object_procedure,
     },
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_xstream::{Class, Env, Spawn, rpc::Responder};
+use daos_xstream::{
+    Class, Env, Spawn,
+    rpc::{Responder, Status},
+};
 use zerocopy::IntoBytes;
 
 use super::{
@@ -30,6 +33,10 @@ impl<E: Env> ObjectService<E> {
         body: &[u8],
         responder: Responder<E>,
     ) {
+        // An older engine refuses the flag, too. Clients leave walks in notes once it has been accepted.
+        if request.has(flags::WIDTH) && !self.target.shared.has_level_3() {
+            return responder.fail(Status::INVALID, "a flag that needs the new release on all engines");
+        }
         let mut course = enumerate::Course::default();
         let Ok(answer) =
             handle.container.pool().attempt(|| enumerate::query(&handle.container, request, &mut course))
@@ -43,8 +50,10 @@ impl<E: Env> ObjectService<E> {
         };
         match answer {
             Ok(Some(reply)) => {
-                let newest =
-                    || handle.settling.newest(handle.container_uuid(), request.object(), Part::Object);
+                let newest = || {
+                    let own = handle.settling.newest(handle.container_uuid(), request.object(), Part::Object);
+                    own.max(super::width::newest(handle, request))
+                };
                 Reading::new(handle, newest, responder).reply(&[reply.as_bytes()]);
             }
             Err(error) => fail(responder, &error),

@@ -55,12 +55,14 @@ mod staging;
 mod transacting;
 pub(super) mod update;
 mod watching;
+mod width;
 
 pub use change::Failed;
 use pieces::Window;
 pub(super) use scans::Scans;
 pub(super) use staging::Staging;
 pub(super) use watching::watch_of;
+pub use width::UNSETTLED_WIDTH;
 
 /// The object I/O of one target.
 pub(super) struct ObjectService<E: Env> {

@@ -31,6 +31,7 @@ impl OrderCounts {
             | Order::Break { .. }
             | Order::Outcome { .. }
             | Order::Carry { .. }
+            | Order::Width { .. }
             | Order::Release { .. } => &self.transaction,
             Order::PoolSpace { .. }
             | Order::ContainerSpace { .. }

@@ -22,15 +22,15 @@ mod transactions;
 mod vpools;
 
 impl<E: Env> Target<E> {
-    /// Does what another vpool says, of whatever engine. That can only be about a transaction of both.
+    /// Does what another vpool says, of whatever engine. That can only be about a transaction of both, or the removal of an array.
     pub(crate) async fn obey_peer(&self, order: Order) -> Result<Answer, Refusal> {
         // Before that a promise may be there and not be known: it would be taken for one that was kept.
         self.lease.check_serves()?;
         self.lease.check()?;
         let (pool, is_question) = match &order {
-            Order::Promise { share: TransactShare { pool, .. }, .. } | Order::Outcome { pool, .. } => {
-                (*pool, true)
-            }
+            Order::Promise { share: TransactShare { pool, .. }, .. }
+            | Order::Outcome { pool, .. }
+            | Order::Width { pool, .. } => (*pool, true),
             Order::Carry { share: TransactShare { pool, .. }, .. }
             | Order::Keep { pool, .. }
             | Order::Break { pool, .. } => (*pool, false),
@@ -134,6 +134,9 @@ impl<E: Env> Target<E> {
             Order::Carry { share, epoch } => self.carry(&share, epoch).await?,
             Order::Release { pool, transaction } => self.pools.transactions(pool)?.release(transaction),
             Order::Recover { pool } => self.decisions.recover(pool).await?,
+            Order::Width { pool, container, array } => {
+                return self.width_of((pool, container), array).await.map(Answer::Width);
+            }
 
             Order::Cache
             | Order::Node { .. }

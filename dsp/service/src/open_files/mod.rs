@@ -11,7 +11,7 @@ use daos_dsm_base::refusal::Refusal;
 use daos_dsm_target::{Chore, Failed, Handle, Reservation, UseHost, UseModule, UseTable, Uses};
 use daos_types::ObjectId;
 use daos_vos::{Error, Pool};
-use daos_xstream::{Defect, Env};
+use daos_xstream::{Defect, Env, sync::Semaphore};
 use uuid::Uuid;
 
 use self::{ledger::Ledger, table::Users};
@@ -20,6 +20,9 @@ mod ledger;
 mod notes;
 mod table;
 mod users;
+mod walks;
+
+pub use walks::{EARLY_WIDTH_REMOVAL, NARROW_REMOVAL};
 
 /// A vpool opens without its stored notes. Files that were removed while open then keep their space for ever.
 pub const UNREAD_NOTES: Defect = Defect::Named("unread-notes");
@@ -29,7 +32,8 @@ pub fn offer<E: Env>(env: &E) {
     let ledger = OnceCell::new();
     let attach = move |host: UseHost<E>| -> Rc<dyn Uses<E>> {
         let ledger = Rc::clone(ledger.get_or_init(|| Ledger::new(host.limits())));
-        Rc::new(OpenFiles { env: host.env().clone(), host: Rc::new(host), ledger })
+        let wide_removals = Semaphore::new(walks::WIDE_AT_ONCE);
+        Rc::new(OpenFiles { env: host.env().clone(), host: Rc::new(host), wide_removals, ledger })
     };
     env.locals().insert(Rc::new(UseModule { attach: Box::new(attach), put_note: notes::put_note }));
 }
@@ -39,6 +43,7 @@ pub fn offer<E: Env>(env: &E) {
 struct OpenFiles<E: Env> {
     env: E,
     host: Rc<UseHost<E>>,
+    wide_removals: Rc<Semaphore>,
     /// That of the xstream.
     ledger: Rc<Ledger>,
 }

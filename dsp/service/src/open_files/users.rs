@@ -27,6 +27,7 @@ use daos_dsm::{
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_target::{Failed, Handle, put_own};
+use daos_dsr::client::Walk;
 use daos_types::{ObjectId, ObjectType};
 use daos_vos::{Container, Error, RECORD_BYTES};
 use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, race, rpc::Status};
@@ -373,7 +374,9 @@ impl<E: Env> OpenFiles<E> {
         (container, object): Key,
         removal: &[u8],
     ) -> Result<(), Refusal> {
-        let parts = if removal.is_empty() { Vec::new() } else { parse_parts(removal)? };
+        let mut parts = if removal.is_empty() { Vec::new() } else { parse_parts(removal)? };
+        let walk = parts.iter().find_map(Walk::of_part).filter(|_| object.object_type() == ObjectType::Array);
+        parts.retain(|part| Walk::of_part(part).is_none());
         let is_document =
             |part: &TransactPart<'_>| part.request.object().object_type() == ObjectType::Document;
         let (documents, data): (Vec<_>, Vec<_>) = parts.iter().copied().partition(is_document);
@@ -383,6 +386,9 @@ impl<E: Env> OpenFiles<E> {
             }
             // Snapshots would wait at the gate, too, if they waited for documents.
             self.host.carry((pool, container), &parts, is_data).await?;
+        }
+        if let Some(walk) = walk {
+            self.remove_array((pool, container), object, walk).await?;
         }
         let vpool = self.host.vpool(pool)?;
         let store = vpool.container_open(container)?;

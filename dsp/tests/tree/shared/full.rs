@@ -8,7 +8,10 @@ use daos_dsp::layout::file_object;
 use daos_dsr::class;
 use daos_xstream::{Bug, IoBuffer, rpc::Status};
 
-use super::cluster::{Cluster, Tree, attributes};
+use super::{
+    cluster::{Cluster, Tree},
+    widening::of_class,
+};
 
 const MIB: usize = 1 << 20;
 
@@ -39,7 +42,7 @@ fn cases_with_a_gap(bug: Option<Bug>) -> Vec<usize> {
             (0, 0, 12 * MIB),
         ];
         for (number, (old, offset, length)) in cases.into_iter().enumerate() {
-            let file = tree.fs.create(format!("/{number}"), attributes()).await.expect("a file");
+            let file = tree.fs.create(format!("/{number}"), of_class(class::SX)).await.expect("a file");
             file.write_at(0, &vec![1; old]).await.expect("written");
             files.push((file, vec![1; old], offset, length));
         }
@@ -75,7 +78,7 @@ fn the_cells_of_one_write_travel_at_once() {
     let [whole, by_cell] = [data.len(), MIB].map(|bytes| {
         let (data, sim) = (data.clone(), cluster.sim.clone());
         cluster.run(&cluster.client(), async move |tree| {
-            let file = tree.fs.create(format!("/{bytes}"), attributes()).await.expect("a file");
+            let file = tree.fs.create(format!("/{bytes}"), of_class(class::SX)).await.expect("a file");
             let begun = sim.elapsed();
             for (number, part) in data.chunks(bytes).enumerate() {
                 file.write_at((number * bytes) as u64, part).await.expect("written");

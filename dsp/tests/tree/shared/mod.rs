@@ -16,6 +16,7 @@ mod opening;
 mod posix;
 mod removed;
 mod scans;
+mod widening;
 
 use std::{
     cell::{Cell, RefCell},

@@ -4,9 +4,9 @@ use daos_dsm::rpc::{
     history::DifferencesRequest,
     object::{
         EPOCH_NOW, Enumerate, EnumerateKind, HEADER_BYTES, Note, Open, Procedure, REQUEST_DATA_BYTES_MAX,
-        ReadRecord, UpdateRecord, UseOf, Watched, anchor_after, encode_enumerate, encode_fetch, encode_open,
-        encode_part, encode_places, encode_punch, encode_query, encode_transact, encode_update, encode_use,
-        encode_watch, flags,
+        ReadRecord, UpdateRecord, UseOf, Watched, anchor_after, encode_enumerate, encode_fetch,
+        encode_flagged_query, encode_open, encode_part, encode_places, encode_punch, encode_query,
+        encode_transact, encode_update, encode_use, encode_watch, flags, index_table,
     },
     object_procedure,
     pieces::PieceRequest,
@@ -192,6 +192,23 @@ pub(super) fn punch(draft: &mut Draft<'_>) -> Vec<u8> {
     change(draft, Procedure::Punch, false)
 }
 
+/// Adds the step of a note's removal that stands for all shards of an array, in a pool of so many vpools.
+fn add_walk(memory: &Memory, removal: &mut Vec<u8>, vpools: u32) {
+    let number = |likely: u32| if memory.one_in(6) { memory.number("") as u32 } else { likely };
+    let numbers = [0, 1, 1, vpools].map(number).map(u32::to_le_bytes);
+    let key = [b"walk", numbers.as_flattened(), &[memory.below(2) as u8]].concat();
+    encode_part(removal, number(vpools.saturating_sub(1)), Procedure::Punch, |body| {
+        encode_punch(
+            body,
+            index_table(),
+            EPOCH_NOW,
+            flags::LAST_WINS,
+            b"",
+            &[UpdateRecord::Punch { key: &key }],
+        );
+    });
+}
+
 fn add_part(draft: &mut Draft<'_>, parts: &mut Vec<u8>, procedure: Procedure) {
     let (memory, (own, count)) = (draft.memory, draft.ordinal);
     let target = match memory.below(16) {
@@ -204,6 +221,9 @@ fn add_part(draft: &mut Draft<'_>, parts: &mut Vec<u8>, procedure: Procedure) {
         let told = memory.length();
         let mut note = vec![1; told];
         (0..memory.below(3)).for_each(|_| add_part(draft, &mut note, Procedure::Punch));
+        if memory.one_in(3) {
+            add_walk(memory, &mut note, count as u32);
+        }
         let records = [UpdateRecord::Note(Note::new(told, &note))];
         encode_punch(&mut body, memory.object(), EPOCH_NOW, flags::LAST_WINS, b"", &records);
     } else {
@@ -285,6 +305,15 @@ pub(super) fn query(draft: &mut Draft<'_>) -> Vec<u8> {
     let (object, keys) = (memory.object(), (memory.key(), memory.key()));
     let has_keys = object.object_type() == ObjectType::Document && memory.one_in(2);
     encode_query(&mut body, object, draft.epoch(), has_keys.then_some((&keys.0, &keys.1)));
+    if memory.one_in(3) {
+        body.clear();
+        encode_flagged_query(
+            &mut body,
+            object,
+            draft.epoch(),
+            some_flags(memory, flags::WIDTH, flags::NEWEST),
+        );
+    }
     body
 }
 
