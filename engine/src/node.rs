@@ -123,6 +123,8 @@ struct Inner {
 
 /// An engine that takes longer to start goes on doing so, but counts as started.
 const START_SHOWN_MAX: Duration = Duration::from_secs(60);
+/// A core frees the spare buffers that it has not used for so long.
+const BUFFER_IDLE: Duration = Duration::from_secs(5);
 
 /// Runs an engine until `shutdown` is asked for, be it by a signal or by `dmg system stop`.
 pub fn serve(config: Config, shutdown: Shutdown, registry: Registry, log: &Log) -> anyhow::Result<()> {
@@ -229,6 +231,13 @@ impl Node {
         if mounting::is_offline(&self.0.config) {
             return self.work_offline(env).await;
         }
+        let clock = env.clock().clone();
+        env.scheduler().spawn(Class::Background, "free idle buffers", async move {
+            loop {
+                clock.sleep_until(clock.now() + BUFFER_IDLE).await;
+                daos_xstream::free_idle_buffers();
+            }
+        });
         let endpoint = daos_engine_data::open_endpoint(env);
         // Clients may look here for an engine whose disk is lost. They find it elsewhere.
         endpoint.set_starting(true);

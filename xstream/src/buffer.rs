@@ -41,11 +41,21 @@ const SPARE_BLOCKS_MAX: usize = 4096;
 struct Spare {
     runs: VecDeque<Vec<Block>>,
     blocks: usize,
+    /// So many of the first runs have not been used since the last [`free_idle_buffers`].
+    idle: usize,
     singles: Vec<Vec<Block>>,
 }
 
 thread_local! {
     static SPARE: RefCell<Spare> = RefCell::default();
+}
+
+/// Frees the memory that this thread keeps for buffers to come, if no buffer has used it since the last call.
+pub fn free_idle_buffers() {
+    SPARE.with_borrow_mut(|spare| {
+        spare.blocks -= spare.runs.drain(..spare.idle).map(|run| run.len()).sum::<usize>();
+        spare.idle = spare.runs.len();
+    });
 }
 
 /// Whether all bytes are zero. It is as fast as memory is read.
@@ -69,6 +79,7 @@ impl IoBuffer {
             let place = spare.runs.iter().rposition(|run| (wanted..=2 * wanted).contains(&run.len()))?;
             let run = spare.runs.remove(place)?;
             spare.blocks -= run.len();
+            spare.idle -= usize::from(place < spare.idle);
             Some(run)
         });
         match spare.ok().flatten() {
@@ -221,6 +232,7 @@ impl Drop for IoBuffer {
                 // Those that nobody has asked for the longest make room.
                 while spare.blocks > SPARE_BLOCKS_MAX {
                     spare.blocks -= spare.runs.pop_front().map_or(0, |run| run.len());
+                    spare.idle = spare.idle.saturating_sub(1);
                 }
             });
         }
@@ -255,6 +267,19 @@ mod tests {
             assert_eq!(spare.blocks, spare.runs.iter().map(Vec::len).sum::<usize>());
             assert!(spare.blocks <= SPARE_BLOCKS_MAX);
         });
+    }
+
+    #[test]
+    fn only_memory_that_nobody_uses_is_freed() {
+        let kept = || SPARE.with_borrow(|spare| spare.blocks * BLOCK_BYTES);
+        drop([IoBuffer::zeroed(1 << 20), IoBuffer::zeroed(1 << 16)]);
+        free_idle_buffers();
+        assert_eq!(kept(), (1 << 20) + (1 << 16));
+        drop(IoBuffer::for_overwrite(1 << 16));
+        free_idle_buffers();
+        assert_eq!(kept(), 1 << 16);
+        free_idle_buffers();
+        assert_eq!(kept(), 0);
     }
 
     #[test]

@@ -110,8 +110,6 @@ async fn pass<E: Env>(wal: &Wal<E>, image: &mut Image<E>) -> Result<(), StoreErr
         // Nobody waits for the rest of a pass, its super-block included, when the store is gone; and it may be open again.
         wal.check()?;
         if batch.is_empty() {
-            // The next pass would begin with a fresh one.
-            image.give_back(batch);
             break;
         }
         if wal.env.planted(Bug::EarlyEviction) {

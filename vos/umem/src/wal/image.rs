@@ -127,8 +127,6 @@ pub(crate) struct Image<E: Env> {
     file: File<E>,
     geometry: Geometry,
     pub super_block: SuperBlock,
-    /// The buffer of the last batch, or of looking for one when the heap was opened. A fresh one is cleared first, in one piece, and takes a page fault for each block: 1.5 ms.
-    spare: Option<IoBuffer>,
     /// A batch that was found in the double-write area, and has not gone home yet.
     pending: Option<PendingBatch>,
     /// Blocks of the page table that must be at home before the log is let go.
@@ -146,7 +144,6 @@ impl<E: Env> Image<E> {
             file,
             geometry,
             super_block,
-            spare: None,
             pending: None,
             unwritten: Vec::new(),
             held_back: Vec::new(),
@@ -158,16 +155,10 @@ impl<E: Env> Image<E> {
     }
 
     /// An empty batch.
-    pub fn batch(&mut self) -> Batch {
-        let bytes = self.batch_bytes();
-        let mut buffer = self.spare.take().unwrap_or_else(|| IoBuffer::zeroed(bytes));
-        buffer.set_len(bytes);
+    pub fn batch(&self) -> Batch {
+        // All heaps of a core share its spare buffers. Only what the batch overwrites goes to media.
+        let buffer = IoBuffer::for_overwrite(self.batch_bytes());
         Batch { buffer, entries: Vec::new(), tables: Vec::new() }
-    }
-
-    /// Takes a batch back that nothing came into.
-    pub fn give_back(&mut self, batch: Batch) {
-        self.spare = Some(batch.buffer);
     }
 
     /// Whether the batch has room for another page and its checksum.
@@ -288,7 +279,6 @@ impl<E: Env> Image<E> {
         wal.insist(write_home).await?;
         self.super_block.batch_sequence = sequence;
         self.home.checkpoint_steps.set(self.checkpoint_steps());
-        self.spare = Some(buffer);
         Ok(entries.len() as u64)
     }
 
@@ -359,13 +349,11 @@ impl<E: Env> Image<E> {
     }
 
     /// The batch in the double-write area, if it is whole and newer than what is at home for certain.
-    async fn pending_batch(&mut self) -> Result<Option<PendingBatch>, StoreError> {
+    async fn pending_batch(&self) -> Result<Option<PendingBatch>, StoreError> {
         let Geometry { double_write, .. } = self.geometry;
         let room = IoBuffer::for_overwrite(self.batch_bytes());
         let mut buffer = read_head(&self.file, double_write * BLOCK, room, self.file.is_replicated()).await?;
-        let pending = self.whole_batch(buffer.as_mut_slice());
-        self.spare = Some(buffer);
-        Ok(pending)
+        Ok(self.whole_batch(buffer.as_mut_slice()))
     }
 
     /// The batch that these bytes are. `None` if it was torn on its way to this area, so that nothing of it is on its way home;
