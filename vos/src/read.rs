@@ -160,12 +160,17 @@ impl<'h> View<'h> {
         let mut window = range.clone();
         while !window.is_empty() {
             let end = extents::resolve_front(self.heap, head, window.clone(), (hidden, epoch.0), scratch)?;
-            for segment in &scratch.segments {
+            // The window may cut its last extent, so the next window begins with that.
+            let (segments, next) = match scratch.segments.split_last() {
+                Some((last, others)) if end < range.end && !others.is_empty() => (others, last.start),
+                _ => (&scratch.segments[..], end),
+            };
+            for segment in segments {
                 if visit(self.piece(segment.start..segment.end, segment.extent, hidden)?).is_break() {
                     return Ok(());
                 }
             }
-            window = end..end.saturating_add((end - window.start).saturating_mul(2)).min(range.end);
+            window = next..end.saturating_add((end - window.start).saturating_mul(2)).min(range.end);
         }
         Ok(())
     }
