@@ -82,7 +82,8 @@ impl<T: Store> Shared<T> {
                 }
                 let bytes: u64 =
                     found.iter().map(|found| found.end.saturating_sub(found.start.max(at))).sum();
-                if told < range.end && told - at < FRAGMENTED_BYTES {
+                // A sample without data would make the file look like one hole.
+                if bytes > 0 && told < range.end && told - at < FRAGMENTED_BYTES {
                     let end = told.next_multiple_of(CELL_BYTES).min(range.end);
                     data = Measured {
                         bytes: data.bytes + bytes * (end - at) / (told - at),

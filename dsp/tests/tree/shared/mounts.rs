@@ -356,3 +356,18 @@ fn a_stat_of_a_growing_log_does_not_walk_its_lines() {
         assert_eq!(mount.stat(&log).await.expect("there").stored_bytes, 0);
     });
 }
+
+/// `tar --sparse` takes a file without blocks for one hole.
+#[test]
+fn a_file_that_begins_with_many_small_holes_has_stored_bytes() {
+    let cluster = Cluster::new(3, 3);
+    cluster.run(&cluster.client(), |tree| async move {
+        let file = tree.fs.create("/queue", attributes()).await.expect("made");
+        file.write(0, daos_xstream::IoBuffer::copy_of(&[7; 100_000])).await.1.expect("written");
+        file.punch(0..4096, 0).await.expect("punched");
+        for start in (4096..).step_by(50).take(800) {
+            file.punch(start..start + 50, 0).await.expect("punched");
+        }
+        assert_eq!(file.stored_bytes().await, Ok((100_000 - 44_096_u64).next_multiple_of(4096)));
+    });
+}
