@@ -1,12 +1,16 @@
 //! Dkeys that nobody has read since a transaction has [armed](flags::ARMS) them.
 //!
 //! A client reads the mark in a file's entry before it writes to the file's array; those of all releases do. So the client that has
-//! set the mark is the only writer for as long as nobody has read the entry. That holds even if a crash has forgotten who uses the file.
+//! set the mark is the only writer for as long as nobody has read the entry.
+//!
+//! The exception is a writer that has read an earlier mark. Its use keeps that mark from going, unless a crash has forgotten the use.
+//! It then writes on without a read, and marks the file again when it closes. If it dies first, its bytes can lie beyond the stored size.
 //!
 //! # Invariants
 //!
 //! * A read of a dkey disarms it before the read is answered.
 //! * Only the first attempt of a transaction arms. After a repeated one somebody may have read the dkey in an earlier opening.
+//! * Each round of a rollback disarms its container. It may cut an array, and neither read nor change the entry.
 //! * Forgetting a dkey only sends its writer the long way, so it may happen at any time.
 
 use std::{cell::RefCell, collections::BTreeMap};
@@ -44,6 +48,11 @@ impl Unread {
         for armed in self.0.borrow_mut().iter_mut().filter(|armed| !armed.is_empty()) {
             armed.remove(&slot_of(container, request));
         }
+    }
+
+    /// Disarms all dkeys of a container.
+    pub fn disarm_all(&self, container: Uuid) {
+        self.0.borrow_mut().iter_mut().for_each(|armed| armed.retain(|slot, _| slot.0 != container));
     }
 
     /// Refuses a part whose condition [`UNREAD`](flags::UNREAD) does not hold.
