@@ -5,6 +5,7 @@ use daos_sim_client as _;
 mod common;
 mod conditions;
 mod dynamic;
+mod forced_rollbacks;
 mod forged_records;
 mod forged_trees;
 mod future_sizes;

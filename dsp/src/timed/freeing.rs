@@ -2,19 +2,18 @@
 //!
 //! | The file | Its array |
 //! |---|---|
-//! | has no bytes there | stays, unless it has widened once. Its width is read beside the transaction |
+//! | has no bytes there | stays. If it has widened once, so does the record of its width |
 //! | lies on its home alone | is punched in the transaction |
 //! | lies elsewhere, or is open | is punched by its home, as a note says: by a list of shards, or by the walk of the layout |
 //!
 //! Below feature level 3 no note has a walk. A dynamic array that nobody uses is then punched in the transaction.
+//!
+//! # Invariants
+//!
+//! * The client sends nothing after the transaction, because a rollback could have brought the file back by then.
 
-use std::time::Duration;
-
-use daos_dsr::client::{
-    ARRAY_BYTES_MAX, Array, ArrayRemoval, Change, Condition, DsrError, Step, TargetObjects,
-};
-use daos_types::{Epoch, ObjectId};
-use daos_xstream::{Either, join_all, race};
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, ArrayRemoval, Change, Condition, DsrError, Step};
+use daos_types::ObjectId;
 
 use crate::{
     FsError,
@@ -22,9 +21,6 @@ use crate::{
     fs::{Shared, Store},
     timed::transaction::Transaction,
 };
-
-/// How long a removal that is done waits for widths. A width that stays takes a hundred bytes, which is better than waiting for a vpool that is down.
-const WIDTH_PATIENCE: Duration = Duration::from_millis(100);
 
 impl<T: Store> Shared<T> {
     /// The walk that removes an array whose bytes lie before `end`. `None` if a note has to list its shards.
@@ -54,12 +50,14 @@ impl<T: Store> Shared<T> {
         }
         let end = if inode.writing { ARRAY_BYTES_MAX } else { inode.size };
         if let Some(walk) = self.walk_of(&array, end).await? {
-            let removal = [walk.step()];
-            let note = self.step_for_users(inode.object, Vec::new(), Change::Note(&[], &removal))?;
+            // Asking for a width would cost each small file a request. A width that stays takes a hundred bytes.
             if has_array {
-                transaction.add(&note)
-            } else {
-                transaction.add_if_widened(&note)
+                let removal = [walk.step()];
+                transaction.add(&self.step_for_users(
+                    inode.object,
+                    Vec::new(),
+                    Change::Note(&[], &removal),
+                )?);
             }
             return Ok(());
         }
@@ -93,34 +91,4 @@ impl<T: Store> Shared<T> {
         transaction.add(&self.step_for_users(file, Vec::new(), Change::Note(told, &removal))?);
         Ok(())
     }
-}
-
-/// Awaits `commit`, and reads the widths of the arrays of `notes` meanwhile. Then leaves the notes of those that have widened.
-///
-/// No task may do that later: a rollback could have brought the files back by then.
-pub(super) async fn commit_and_free<T: TargetObjects>(
-    targets: &T,
-    commit: impl AsyncFn() -> Result<(), DsrError>,
-    notes: &[Step<'_>],
-) -> Result<(), DsrError> {
-    let has_widened = async |note: &Step<'_>| {
-        let Ok(array) = Array::open(targets, note.at.object) else { return false };
-        array.width(Epoch::MAX).await.is_ok_and(|width| width > 1)
-    };
-    let (mut commit, mut widths) = (Box::pin(commit()), Box::pin(join_all(notes.iter().map(has_widened))));
-    let widened = match race(&mut commit, &mut widths).await {
-        Either::First(committed) => {
-            committed?;
-            let Either::First(widened) = race(widths, targets.timer(WIDTH_PATIENCE)).await else {
-                return Ok(());
-            };
-            widened
-        }
-        Either::Second(widened) => commit.await.map(|()| widened)?,
-    };
-    for (note, _) in notes.iter().zip(widened).filter(|(_, widened)| *widened) {
-        // The file is gone, whether this fails or not.
-        let _ = targets.transact(std::slice::from_ref(note)).await;
-    }
-    Ok(())
 }

@@ -3,32 +3,21 @@
 use bumpalo::Bump;
 use daos_dsr::client::{Change, Condition, DsrError, Punch, Record, Step, TargetObjects};
 
-use crate::{
-    FsError,
-    directory::Place,
-    timed::{freeing::commit_and_free, reserve::NOTHING},
-};
+use crate::{FsError, directory::Place, timed::reserve::NOTHING};
 
 /// Steps whose bytes lie in an arena.
 pub(crate) struct Transaction<'a> {
     arena: &'a Bump,
     steps: Vec<Step<'a>>,
-    /// Notes that follow the commit, each if its array has widened.
-    notes: Vec<Step<'a>>,
 }
 
 impl<'a> Transaction<'a> {
     pub(crate) fn new(arena: &'a Bump) -> Self {
-        Self { arena, steps: Vec::new(), notes: Vec::new() }
+        Self { arena, steps: Vec::new() }
     }
 
     pub(crate) fn add(&mut self, step: &Step<'_>) {
         self.steps.push(copy(self.arena, step));
-    }
-
-    /// Has a note about an array left after the commit, if the array turns out to have widened.
-    pub(crate) fn add_if_widened(&mut self, note: &Step<'_>) {
-        self.notes.push(copy(self.arena, note));
     }
 
     /// Adds a step below the dkey of a place.
@@ -66,7 +55,7 @@ impl<'a> Transaction<'a> {
     }
 
     pub(crate) async fn commit(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
-        self.send(targets, async || targets.transact(&self.steps).await).await
+        targets.transact(&self.steps).await
     }
 
     /// Commits so that each vpool that sets a value may use its [reserve](crate::timed::reserve).
@@ -79,7 +68,7 @@ impl<'a> Transaction<'a> {
                 steps.push(Step { at: set.at, dkey: set.dkey, conditions: Vec::new(), change });
             }
         }
-        self.send(targets, async || targets.transact(&steps).await).await
+        targets.transact(&steps).await
     }
 
     /// Commits with [flags](daos_dsm::rpc::object::flags::SOLE) for the first steps.
@@ -88,23 +77,11 @@ impl<'a> Transaction<'a> {
         targets: &impl TargetObjects,
         sole: &[u16],
     ) -> Result<(), DsrError> {
-        self.send(targets, async || targets.transact_sole(&self.steps, sole).await).await
+        targets.transact_sole(&self.steps, sole).await
     }
 
     pub(crate) async fn commit_adding(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
-        self.send(targets, async || targets.transact_adding(&self.steps).await).await
-    }
-
-    async fn send(
-        &self,
-        targets: &impl TargetObjects,
-        commit: impl AsyncFn() -> Result<(), DsrError>,
-    ) -> Result<(), DsrError> {
-        match self.notes.is_empty() {
-            true => commit().await,
-            // Boxed: the futures of other transactions stay small.
-            false => Box::pin(commit_and_free(targets, commit, &self.notes)).await,
-        }
+        targets.transact_adding(&self.steps).await
     }
 }
 

@@ -5,7 +5,6 @@ use std::{
     collections::BTreeSet,
     ops::{Deref, Range},
     rc::Rc,
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -382,11 +381,6 @@ impl<E: Env> TargetObjects for Container<E> {
 
     async fn walks_layouts(&self, at: ObjectAddress) -> Result<bool, DsrError> {
         Ok(self.objects.has_level_3(at).await?)
-    }
-
-    async fn timer(&self, time: Duration) {
-        let clock = self.objects.env().clock();
-        clock.sleep_until(clock.now() + time).await;
     }
 
     fn planted(&self, bug: Bug) -> bool {

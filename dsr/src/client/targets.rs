@@ -1,6 +1,6 @@
 //! What DSR needs of the layer below: objects of single targets, reached by (map ordinal, object ID).
 
-use std::{future::Future, ops::Range, rc::Rc, time::Duration};
+use std::{future::Future, ops::Range, rc::Rc};
 
 use bytes::Bytes;
 use daos_dsm::{
@@ -214,11 +214,6 @@ pub trait TargetObjects: Clone + 'static {
     /// Whether every vpool understands a [walk](super::Walk) in a note. The first call may ask the vpool of `at`.
     fn walks_layouts(&self, _at: ObjectAddress) -> impl Future<Output = Result<bool, DsrError>> {
         async { Ok(false) }
-    }
-
-    /// Returns after `time`. Targets without a clock never do.
-    fn timer(&self, _time: Duration) -> impl Future<Output = ()> {
-        std::future::pending()
     }
 
     /// Whether the simulator has planted this bug.
