@@ -3,7 +3,11 @@
 //! # Invariants
 //!
 //! * The width of a dynamic array is read after the last use, and removed after all shards that it adds. So a removal can begin again at any point.
-//! * A target has at most [`WIDE_AT_ONCE`] × [`SHARDS_AT_ONCE`] punches of wide arrays under way, however short their notes are.
+//! * A vpool has at most [`WIDE_AT_ONCE`] × [`SHARDS_AT_ONCE`] punches of wide arrays under way, however short their notes are.
+//!   The vpools of one xstream do not share that bound.
+//! * A removal holds its turn for one batch, and for [`BATCH_TIME_MAX`] at most. So a vpool that is absent does not stop the others.
+
+use std::time::Duration;
 
 use daos_dsm::rpc::object::{
     EPOCH_NOW, Procedure, UpdateRecord, encode_part, encode_punch, flags, index_table, parse_parts,
@@ -11,7 +15,7 @@ use daos_dsm::rpc::object::{
 use daos_dsm_base::refusal::Refusal;
 use daos_dsr::client::Walk;
 use daos_types::ObjectId;
-use daos_xstream::{Defect, Env};
+use daos_xstream::{Clock, Defect, Env, rpc::Status, timeout};
 use uuid::Uuid;
 
 use super::OpenFiles;
@@ -25,7 +29,9 @@ pub const EARLY_WIDTH_REMOVAL: Defect = Defect::Named("early-width-removal");
 const SHARDS_AT_ONCE: u32 = 64;
 /// An array with more shards than this is wide, and waits for its turn.
 const NARROW_SHARDS_MAX: u32 = 4;
-/// Wide arrays that a target removes at a time.
+/// After this time a wide removal is broken off. A later round begins it again.
+const BATCH_TIME_MAX: Duration = Duration::from_secs(5);
+/// Batches of wide arrays that a vpool has under way at a time.
 pub(super) const WIDE_AT_ONCE: usize = 16;
 
 impl<E: Env> OpenFiles<E> {
@@ -42,7 +48,6 @@ impl<E: Env> OpenFiles<E> {
             false => None,
         };
         let shards = stored.map_or(walk.shards, |width| width.min(walk.shards));
-        let _turn = if shards > NARROW_SHARDS_MAX { Some(self.wide_removals.acquire().await) } else { None };
         let mut last = punches(array, [walk.ordinal(0)]);
         if walk.has_width && shards > 1 {
             encode_part(&mut last, walk.ordinal(0), Procedure::Punch, |body| {
@@ -55,7 +60,14 @@ impl<E: Env> OpenFiles<E> {
         }
         for first in (1..shards).step_by(SHARDS_AT_ONCE as usize) {
             let batch = (first..shards).take(SHARDS_AT_ONCE as usize).map(|shard| walk.ordinal(shard));
-            self.host.carry(at, &parse_parts(&punches(array, batch))?, true).await?;
+            let punch = async { self.host.carry(at, &parse_parts(&punches(array, batch))?, true).await };
+            if shards <= NARROW_SHARDS_MAX {
+                punch.await?;
+                continue;
+            }
+            let (_turn, clock) = (self.wide_removals.acquire().await, self.env.clock());
+            let late = |_| Refusal::new(Status::TIMED_OUT, "a vpool has not punched its shard in time");
+            timeout(clock, clock.now() + BATCH_TIME_MAX, punch).await.map_err(late)??;
         }
         self.host.carry(at, &parse_parts(&last)?, true).await
     }
