@@ -26,6 +26,8 @@ pub use walks::{EARLY_WIDTH_REMOVAL, NARROW_REMOVAL};
 
 /// A vpool opens without its stored notes. Files that were removed while open then keep their space for ever.
 pub const UNREAD_NOTES: Defect = Defect::Named("unread-notes");
+/// A canary: a request to open begins its use although the end of that use has overtaken it.
+pub const OVERTAKEN_OPEN: Defect = Defect::Named("overtaken-open");
 
 /// Has every target of this xstream keep uses and notes.
 pub fn offer<E: Env>(env: &E) {

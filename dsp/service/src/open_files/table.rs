@@ -25,6 +25,9 @@ pub(super) fn uses() -> ObjectId {
     own_object(ObjectType::KeyValue, 3)
 }
 
+/// Uses of one generation that were given up. When it is full, the one before is forgotten.
+const GIVEN_UP_MAX: usize = 1024;
+
 /// An object of a container.
 pub(super) type Key = (Uuid, ObjectId);
 
@@ -86,6 +89,8 @@ pub(super) struct State {
     pub handles: BTreeMap<Uuid, Uses>,
     /// Uses that are not written down: those that were there at the last round, and newer ones.
     pub young: [Vec<(Uuid, u32, UseOf)>; 2],
+    /// Handles and numbers of uses that were ended before a reply had named their file: the young generation, and the old one.
+    given_up: [BTreeSet<(Uuid, u64)>; 2],
 }
 
 impl State {
@@ -197,6 +202,20 @@ impl Users {
         let state = self.0.borrow();
         let uses = state.handles.get(&handle)?;
         Some(uses.by_slot.get(uses.by_number.get(&number)?)?.object)
+    }
+
+    /// A client does not wait for the request that begins this use any more. That request may still wait here.
+    pub fn give_up(&self, handle: Uuid, number: u64) {
+        let [young, old] = &mut self.0.borrow_mut().given_up;
+        if young.len() >= GIVEN_UP_MAX {
+            *old = std::mem::take(young);
+        }
+        young.insert((handle, number));
+    }
+
+    /// Whether a use was given up lately. One that begins after this is forgotten lasts until its handle is closed.
+    pub fn is_given_up(&self, handle: Uuid, number: u64) -> bool {
+        self.0.borrow().given_up.iter().any(|uses| uses.contains(&(handle, number)))
     }
 
     /// Whether a use is in the store.

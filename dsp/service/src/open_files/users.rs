@@ -34,7 +34,7 @@ use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    OpenFiles,
+    OVERTAKEN_OPEN, OpenFiles,
     ledger::Resource,
     notes::put_note,
     table::{InUse, Key, State, Users, Uses, key_of_use, uses},
@@ -198,8 +198,12 @@ impl<E: Env> OpenFiles<E> {
         object: Option<ObjectId>,
     ) -> Option<ObjectId> {
         // A request that comes late must not end or move a use on which its client relies.
-        let earlier = self.users_of(handle.pool).ok()?.used_by(handle.uuid, user);
-        earlier.or_else(|| {
+        let users = self.users_of(handle.pool).ok()?;
+        users.used_by(handle.uuid, user).or_else(|| {
+            // The end of the use has overtaken this request, and does not come again.
+            if users.is_given_up(handle.uuid, user) && !self.env.has_defect(OVERTAKEN_OPEN) {
+                return None;
+            }
             object.filter(|object| self.begin_use(handle, UseOf { object: *object, user }).is_ok())
         })
     }
@@ -209,6 +213,9 @@ impl<E: Env> OpenFiles<E> {
         let users = self.users_of(handle.pool)?;
         let slot_of = |object| users.slot_of(&(handle.container_uuid(), object), handle.uuid, of.user);
         let is_folder = of.object.object_type() == ObjectType::Document;
+        if is_folder {
+            users.give_up(handle.uuid, of.user);
+        }
         match slot_of(of.object)
             .or_else(|| slot_of(users.used_by(handle.uuid, of.user).filter(|_| is_folder)?))
         {

@@ -3,7 +3,9 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsp::{File, OVERSTAYED_PROMISE, layout};
-use daos_dsp_service::{BROKEN_PROMISE, ENDLESS_PROMISES, FORGOTTEN_PROMISES, LEASED_PROMISE};
+use daos_dsp_service::{
+    BROKEN_PROMISE, ENDLESS_PROMISES, FORGOTTEN_PROMISES, LEASED_PROMISE, OVERTAKEN_OPEN,
+};
 use daos_dsr::client::{Anchor, Container, Document};
 use daos_types::Epoch;
 use daos_xstream::{Defect, both, join_all, race};
@@ -285,6 +287,42 @@ fn the_use_of_an_open_that_is_given_up_ends() {
         tree.fs.sync().await.expect("synced");
         assert_eq!(orphans(&tree).await, 0);
     });
+}
+
+#[test]
+fn an_open_that_is_given_up_at_the_gate_begins_no_use() {
+    let uses_left = |defect| {
+        let cluster = cluster_with(2, defect);
+        let holder = cluster.client();
+        let (mount, node) = cluster.run(&holder, |tree| async move {
+            let mount = mount(&tree, true);
+            let new = daos_dsp::NewEntry::new(daos_dsp::Kind::File, attributes());
+            let (node, ..) = mount.create(&mount.root(), b"file", new).await.expect("made");
+            mount.write(&node, 0, &[1]).await.expect("gathered");
+            (mount, node)
+        });
+        // The recall of its lease takes long.
+        cluster.sim.set_distance(&holder, &cluster.engines[0], 50 * MS);
+        let _opener = cluster.run(&cluster.client(), |tree| async move {
+            let opened = race(tree.fs.open("/file"), tree.sleep(5 * MS)).await;
+            assert!(matches!(opened, daos_xstream::Either::Second(())), "the open has not waited");
+            drop(opened);
+            tree.fs.sync().await.expect("synced");
+            tree.sleep(2000 * MS).await;
+            tree
+        });
+        cluster.run(&holder, move |tree| async move {
+            mount.close(&node).await.expect("closed");
+            tree.sleep(5000 * MS).await;
+            drop(mount);
+        });
+        cluster.run(&cluster.client(), |tree| async move {
+            tree.fs.unlink("/file").await.expect("removed");
+            tree.sleep(2000 * MS).await;
+            orphans(&tree).await
+        })
+    };
+    assert_eq!([None, Some(OVERTAKEN_OPEN)].map(uses_left), [0, 1]);
 }
 
 #[test]
