@@ -15,7 +15,7 @@ use crate::{
     file::OpenFile,
     format::{folder::Touch, layout::akey},
     fs::{Shared, Store},
-    timed::{flags_of, timed_file::STATE},
+    timed::{attempts::Attempts, flags_of, timed_file::STATE},
 };
 
 impl<T: Store> Shared<T> {
@@ -61,8 +61,9 @@ impl<T: Store> File<T> {
             return self.apply(&Changes { size: Some(0), ..Changes::default() }).await.map(|()| 0);
         }
         let (head, mut tail) = file.shared.first_step(data);
+        let mut attempts = Attempts::default();
         loop {
-            match file.try_refill(head, tail).await {
+            match file.try_refill(head, tail, &mut attempts).await {
                 Ok(true) => return Ok(head.len() + tail.len()),
                 Ok(false) => {}
                 // The old bytes have to make room first.
@@ -75,7 +76,7 @@ impl<T: Store> File<T> {
 
 impl<T: Store> OpenFile<T> {
     /// False: the entry has changed meanwhile.
-    async fn try_refill(&self, head: &[u8], tail: &[u8]) -> Result<bool, FsError> {
+    async fn try_refill(&self, head: &[u8], tail: &[u8], attempts: &mut Attempts) -> Result<bool, FsError> {
         let (entry, end) = (self.entry().await?, (head.len() + tail.len()) as u64);
         let (inode, now) = (&entry.inode, self.now());
         let mut steps = self.array().steps_to_write(self.first_block(), tail).await?;
@@ -84,7 +85,7 @@ impl<T: Store> OpenFile<T> {
         }
         if entry.has_array(&self.shared) && (inode.writing || inode.size > end) {
             let beyond = end.max(self.first_block())..ARRAY_BYTES_MAX;
-            let Some(cut) = self.shared.steps_to_cut(self.array(), &entry, beyond).await? else {
+            let Some(cut) = self.shared.steps_to_cut(self.array(), &entry, beyond, attempts).await? else {
                 return Ok(false);
             };
             steps.extend(cut);

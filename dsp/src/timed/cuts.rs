@@ -18,7 +18,7 @@ use crate::{
     error::shown,
     format::inode::{akeys_without_data, records_of},
     fs::{Shared, Store},
-    timed::{is_outdated, timed_file::STATE, transaction::Transaction},
+    timed::{attempts::Attempts, is_outdated, timed_file::STATE, transaction::Transaction},
 };
 
 /// A canary: a step of a wide cut removes bytes, and leaves the size.
@@ -26,13 +26,14 @@ pub const UNSIZED_CUT: Defect = Defect::Named("unsized-cut");
 
 impl<T: Store> Shared<T> {
     /// The steps that remove `range`, the last bytes of a file, from its array. If they are too many, the file is shortened until they are not.
-    /// Then the result is `None`, and the caller reads the entry again.
+    /// Then the result is `None`, and the caller reads the entry again. Refusals count among its `attempts`.
     #[boxed]
     pub(crate) async fn steps_to_cut<'a>(
         &self,
         array: &'a Array<T>,
         entry: &'a Read<T>,
         range: Range<u64>,
+        attempts: &mut Attempts,
     ) -> Result<Option<Vec<Step<'a>>>, FsError> {
         if let (steps, None) = array.steps_to_punch_some(range.clone(), 0).await? {
             return Ok(Some(steps));
@@ -52,7 +53,7 @@ impl<T: Store> Shared<T> {
                 )?);
                 return Ok(shortened.is_none().then_some(steps));
             }
-            shortened = self.shorten(shortened.as_ref().unwrap_or(entry), from, &steps).await?;
+            shortened = self.shorten(shortened.as_ref().unwrap_or(entry), from, &steps, attempts).await?;
             if shortened.is_none() {
                 return Ok(None);
             }
@@ -84,6 +85,7 @@ impl<T: Store> Shared<T> {
         entry: &Read<T>,
         end: u64,
         punches: &[Step<'_>],
+        attempts: &mut Attempts,
     ) -> Result<Option<Read<T>>, FsError> {
         let (before, at) = (&entry.inode, &entry.at);
         // A writer whose use was forgotten leaves bytes beyond the size. They do not make the file longer.
@@ -97,7 +99,9 @@ impl<T: Store> Shared<T> {
         transaction.at(at, same, Change::Set(&written.records()))?;
         punches.iter().chain(&self.step_to_yield(before.object)?).for_each(|step| transaction.add(step));
         match transaction.commit(&self.targets).await {
-            Err(error) if is_outdated(&error) => return Ok(None),
+            Err(error) if is_outdated(&error) => {
+                return attempts.note_refusal(&at.dkey, &transaction, &error).map(|()| None);
+            }
             committed => committed?,
         }
         let state = |inode: &Inode| (inode.object, inode.size, inode.changed, inode.writing);

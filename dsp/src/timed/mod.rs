@@ -324,7 +324,7 @@ impl<T: Store> Shared<T> {
                     false => None,
                 };
                 let steps = match narrow {
-                    None => self.steps_to_cut(&array, &entry, beyond).await?,
+                    None => self.steps_to_cut(&array, &entry, beyond, &mut attempts).await?,
                     narrow => narrow,
                 };
                 let Some(steps) = steps else { continue };
