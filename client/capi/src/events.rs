@@ -4,7 +4,7 @@
 //!
 //! * An event's memory is ours from [`Flight::begin`] until the caller is told that it is done, and not a moment longer.
 //! * Whoever changes the state of an event that has a queue holds that queue's lock, unless the event is idle.
-//! * The request of an event may wait for a batch only while finished events wait in its queue: the program is about to
+//! * The request of an event may wait for a batch only after a take that left finished events in its queue: the program is about to
 //!   take those, and to launch more. Whoever takes the last one sends the requests.
 
 use std::{
@@ -79,6 +79,8 @@ pub struct Queue(Mutex<Waiting>);
 struct Waiting {
     done: VecDeque<Place>,
     under_way: BTreeSet<Place>,
+    /// The last take has left finished events behind.
+    is_taking: bool,
     /// Requests may be waiting for a batch.
     is_holding: bool,
 }
@@ -93,26 +95,28 @@ impl Queue {
         let count = waiting.done.len().min(events_max);
         let taken: Vec<_> = waiting.done.drain(..count).collect();
         taken.iter().for_each(|place| place.event().state.store(IDLE, Ordering::Release));
-        Self::unlock(waiting);
+        self.unlock(waiting);
         taken
     }
 
     /// Whether the request of an event that was just launched may wait for the next poll.
     pub fn hold(&self) -> bool {
         let mut waiting = self.lock();
-        let has_finished = !waiting.done.is_empty();
-        waiting.is_holding |= has_finished;
-        has_finished
+        waiting.is_holding |= waiting.is_taking;
+        waiting.is_taking
     }
 
     /// Lets go of the queue after events were taken out. If none is left, the requests that have waited leave.
-    fn unlock(mut waiting: MutexGuard<'_, Waiting>) {
-        let is_due = waiting.done.is_empty() && std::mem::take(&mut waiting.is_holding);
+    fn unlock(&self, mut waiting: MutexGuard<'_, Waiting>) {
+        waiting.is_taking = !waiting.done.is_empty();
+        let is_due = !waiting.is_taking && std::mem::take(&mut waiting.is_holding);
         drop(waiting);
         if is_due && let Ok(threads) = library::threads() {
             threads.flush();
             // Finishes the events whose replies that poll has brought. Then the next request can wait for a batch, too.
             threads.work_for(Duration::ZERO, || false);
+            let mut waiting = self.lock();
+            waiting.is_taking = !waiting.done.is_empty();
         }
     }
 }
@@ -343,16 +347,14 @@ fn forget(place: Place) -> Result<(), Fault> {
     let event = place.event();
     // A queue that has gone has let go of its events.
     let queue = library::library().queue(event.queue.load(Ordering::Relaxed)).ok();
-    let mut waiting = queue.as_ref().map(|queue| queue.lock());
+    let waiting = queue.as_ref().map(|queue| queue.lock());
     if event.state.load(Ordering::Acquire) == UNDER_WAY {
         return Err(Fault::BUSY);
     }
-    if let Some(waiting) = &mut waiting {
+    let was_done = event.state.swap(IDLE, Ordering::AcqRel) == DONE;
+    if let (Some(queue), Some(mut waiting), true) = (&queue, waiting, was_done) {
         waiting.done.retain(|other| *other != place);
-    }
-    event.state.store(IDLE, Ordering::Release);
-    if let Some(waiting) = waiting {
-        Queue::unlock(waiting);
+        queue.unlock(waiting);
     }
     Ok(())
 }

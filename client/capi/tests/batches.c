@@ -1,4 +1,4 @@
-/* Requests of events wait for a batch only while finished events wait in their queue: batches POOL CONTAINER
+/* Requests of events wait for a batch only after a take that left finished events in their queue: batches POOL CONTAINER
  *
  * A process launches puts, takes the last finished event in one of three ways, and is stopped. Another process must find the keys. */
 #include "support.h"
@@ -43,16 +43,19 @@ is_stored(const char *key)
 static void
 launch_and_stop(enum way way)
 {
-	daos_event_t  finished, events[PUTS], *done;
+	daos_event_t  taken, finished, events[PUTS], *done;
 	daos_handle_t queue;
 	bool	      is_done;
 
 	OK(daos_eq_create(&queue));
 	OK(daos_event_init(&finished, queue, NULL));
 	OK(daos_kv_put(kv, DAOS_TX_NONE, 0, "first", 1, "x", &finished));
-	/* A blocking call moves the event forward, and leaves it in its queue. */
-	while (daos_eq_query(queue, DAOS_EQR_COMPLETED, 0, NULL) == 0)
+	OK(daos_event_init(&taken, queue, NULL));
+	OK(daos_kv_put(kv, DAOS_TX_NONE, 0, "second", 1, "x", &taken));
+	/* A blocking call moves the events forward, and leaves them in their queue. */
+	while (daos_eq_query(queue, DAOS_EQR_COMPLETED, 0, NULL) < 2)
 		is_stored("first");
+	OK(daos_event_fini(&taken));
 	for (int i = 0; i < PUTS; i++) {
 		OK(daos_event_init(&events[i], queue, NULL));
 		OK(daos_kv_put(kv, DAOS_TX_NONE, 0, key_of(way, i), 1, "x", &events[i]));

@@ -155,6 +155,8 @@ pub(super) struct Patience<'a, E: Env> {
     pause: Duration,
     /// When it was last looked whether another engine serves.
     looked: Time,
+    /// The reading of [`Endpoint::stalled`] that the deadline allows for.
+    stalled: Duration,
 }
 
 impl<E: Env> Patience<'_, E> {
@@ -190,8 +192,16 @@ impl<E: Env> Patience<'_, E> {
         }
     }
 
+    /// Moves the deadline by the time during which the program has left requests unsent, since the last attempt began.
+    pub fn allow_for_stalls(&mut self) {
+        let before = std::mem::replace(&mut self.stalled, self.caller.endpoint().stalled());
+        let elapsed = self.caller.env().clock().now().since(self.now);
+        self.deadline = self.deadline + (self.stalled - before).min(elapsed);
+    }
+
     /// Waits before another attempt. Returns `error` if the deadline will have passed by then.
     pub async fn pause(&mut self, error: RpcError) -> Result<(), DsmError> {
+        self.allow_for_stalls();
         let env = self.caller.env();
         // Between half and all of it, so that clients who were refused together do not come back together.
         let nanos = u64::try_from(self.pause.as_nanos()).unwrap_or(u64::MAX).max(2);
@@ -242,7 +252,14 @@ impl<E: Env> Caller<E> {
         let now = self.env().clock().now();
         let config = self.config();
         let deadline = now + config.call_timeout;
-        Patience { caller: self, now, deadline, pause: config.pause_min, looked: now }
+        Patience {
+            caller: self,
+            now,
+            deadline,
+            pause: config.pause_min,
+            looked: now,
+            stalled: self.endpoint().stalled(),
+        }
     }
 
     /// Those of the addresses of a target of engine `rank` that lead there from here.

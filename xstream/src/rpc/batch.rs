@@ -118,6 +118,15 @@ impl Draft {
         Batch { rest: &self.bytes[PREFIX_BYTES..], count: self.count() }
     }
 
+    /// Lets `change` rewrite each header. The length of its body must stay.
+    pub fn change_headers(&mut self, mut change: impl FnMut(&mut Header)) {
+        let mut rest = &mut self.bytes[PREFIX_BYTES..];
+        while let Ok((header, after)) = Header::mut_from_prefix(rest) {
+            rest = &mut after[padded_length(header) - HEADER_BYTES..];
+            change(header);
+        }
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }

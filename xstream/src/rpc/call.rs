@@ -23,7 +23,7 @@ pub struct Call {
     pub handle: Uuid,
     /// Bits whose meaning is the procedure's.
     pub flags: u16,
-    /// How long to wait. It includes the wait for a credit.
+    /// How long to wait. It includes the wait for a credit, but not a long wait for the poll that sends the request.
     pub timeout: Duration,
 }
 
@@ -206,6 +206,8 @@ struct Slot {
     generation: u32,
     state: State,
     deadline: Time,
+    /// The deadline cannot be [postponed](Calls::postpone).
+    is_pinned: bool,
     peer: Option<Rc<Peer>>,
     waker: Option<Waker>,
 }
@@ -249,11 +251,18 @@ impl Calls {
         let mut slots = self.slots.borrow_mut();
         let index = self.free.borrow_mut().pop().unwrap_or_else(|| {
             let generation = self.first_generation;
-            slots.push(Slot { generation, state: State::Free, deadline, peer: None, waker: None });
+            slots.push(Slot {
+                generation,
+                state: State::Free,
+                deadline,
+                is_pinned: false,
+                peer: None,
+                waker: None,
+            });
             u32::try_from(slots.len() - 1).expect("fewer than 2^32 calls")
         });
         let slot = &mut slots[index as usize];
-        (slot.state, slot.deadline) = (state, deadline);
+        (slot.state, slot.deadline, slot.is_pinned) = (state, deadline, false);
         slot.peer = Some(peer.clone());
         CallId { index, generation: slot.generation }
     }
@@ -273,6 +282,29 @@ impl Calls {
     #[inline]
     pub fn sent(&self, id: CallId) {
         self.with(id, |slot| slot.state = State::Sent);
+    }
+
+    /// Keeps the call's deadline from being postponed.
+    pub fn pin(&self, id: CallId) {
+        self.with(id, |slot| slot.is_pinned = true);
+    }
+
+    /// Moves the deadline of a call whose request has not left. Returns false if it is pinned, or nobody waits for it.
+    pub fn postpone(&self, id: CallId, deadline: Time) -> bool {
+        let postpone = |slot: &mut Slot| {
+            let may_move = matches!(slot.state, State::Sent) && !slot.is_pinned;
+            if may_move {
+                slot.deadline = slot.deadline.max(deadline);
+            }
+            may_move
+        };
+        self.with(id, postpone).unwrap_or(false)
+    }
+
+    /// The deadline of a call. It can be read until the next call is opened, even if this one has ended.
+    #[inline]
+    pub fn deadline(&self, id: CallId) -> Time {
+        self.slots.borrow()[id.index as usize].deadline
     }
 
     /// How far a call is, for the one who waits for it.

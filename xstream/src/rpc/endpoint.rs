@@ -13,10 +13,11 @@ use super::{
     Rejected, Reply, Request, Responder, RpcError, Service, SlowRequest, Status,
     call::{BufferPool, CallId, Calls, Ended, Progress},
     counters::count,
+    gathering::Stalls,
     header::RequestFields,
     meter::Meters,
     module,
-    ordering::{self, GREET, Ordering, Unanswered},
+    ordering::{self, Attempt, GREET, Ordering, Unanswered},
     peer::{Peer, Peers},
     shares::{Client, Shares},
 };
@@ -72,6 +73,7 @@ pub(super) struct Inner<E: Env> {
     pub backlog: RefCell<Vec<Rc<Peer>>>,
     /// Peers for which a batch was begun since the last poll.
     pub gathering: RefCell<Vec<Rc<Peer>>>,
+    pub stalls: Stalls,
     /// How many sends to take from the fabric at once: `poll_limit`, divided by the mean size of the last ones.
     pub sends_per_poll: Cell<usize>,
     /// Peers to disconnect once no code of theirs or the fabric's runs.
@@ -116,6 +118,7 @@ impl<E: Env> Endpoint<E> {
             outbox_bytes: Cell::new(0),
             backlog: RefCell::default(),
             gathering: RefCell::default(),
+            stalls: Stalls::default(),
             sends_per_poll: Cell::new(config.poll_limit),
             doomed: RefCell::default(),
             alarm_at: Cell::new(Time::NEVER),
@@ -209,6 +212,12 @@ impl<E: Env> Endpoint<E> {
         !self.0.gathering.borrow().is_empty()
     }
 
+    /// For how long, in all, requests have waited for a batch because nobody polled. Short waits are left out.
+    #[inline]
+    pub fn stalled(&self) -> Duration {
+        self.0.stalls.total()
+    }
+
     /// Peers known, calls open, requests being served.
     pub fn load(&self) -> (usize, usize, usize) {
         (self.0.peers.count(), self.0.calls.open_count(), self.0.requests_open.get() as usize)
@@ -269,19 +278,19 @@ impl<E: Env> Endpoint<E> {
         self.send_and_wait(peer, call, body, None).await
     }
 
-    /// `change`: for an [`OrderedCall`](super::OrderedCall), its deadline and where to note that it was sent.
+    /// `change`: for an [`OrderedCall`](super::OrderedCall).
     pub(super) async fn send_and_wait(
         &self,
         peer: PeerId,
         call: &Call,
         body: &[&[u8]],
-        change: Option<(Time, &Cell<Option<Unanswered>>)>,
+        change: Option<Attempt<'_>>,
     ) -> Result<Reply, RpcError> {
         let inner = &*self.0;
         inner.check_length(peer, body)?;
         let peer = inner.peers.get(peer);
         let mut now = inner.env.clock().now();
-        let deadline = change.map_or(now + call.timeout, |(deadline, _)| deadline);
+        let deadline = change.map_or(now + call.timeout, |attempt| attempt.deadline);
         let (id, granted) = inner.open(&peer, deadline);
         let mut open = OpenCall { inner, id, ended: false, unanswered: None };
         if !granted {
@@ -309,12 +318,15 @@ impl<E: Env> Endpoint<E> {
             handle: call.handle,
         };
         inner.calls.sent(id);
+        if change.is_some_and(|attempt| attempt.is_repeat) {
+            inner.calls.pin(id);
+        }
         count(&inner.counters.calls);
         if let Err(error) = inner.transmit(&peer, &Header::request(&fields, body), body) {
             inner.calls.unsent(id);
             return Err(error.into());
         }
-        if let Some((_, unanswered)) = change {
+        if let Some(Attempt { unanswered, .. }) = change {
             unanswered.set(Some(Unanswered { id: Some(id), deadline }));
             open.unanswered = Some(unanswered);
         }
@@ -339,6 +351,11 @@ struct OpenCall<'a, E: Env> {
 
 impl<E: Env> Drop for OpenCall<'_, E> {
     fn drop(&mut self) {
+        if let Some(unanswered) = self.unanswered {
+            // The deadline may have been postponed, and the change can be applied until then.
+            unanswered
+                .set(Some(Unanswered { id: Some(self.id), deadline: self.inner.calls.deadline(self.id) }));
+        }
         if !self.ended {
             if let Some(unanswered) = self.unanswered.filter(|_| self.inner.calls.is_answered(self.id)) {
                 unanswered.set(None);
@@ -600,6 +617,7 @@ impl<E: Env> Inner<E> {
             let now = self.env.clock().now();
             // Whatever is opened while this looks sets the alarm anew.
             self.alarm_at.set(Time::NEVER);
+            self.send_stalled_batches(now);
             self.bury();
             let mut next = self.calls.sweep(now, None, |ended, _| {
                 count(&self.counters.calls_timed_out);

@@ -18,8 +18,11 @@
 //!
 //! Any other message leaves at once. So does a request with exposed memory: its transfer can begin while the next one is prepared.
 //!
+//! A program may stop polling its client while requests are gathered. Their batch *stalls*, and their time begins anew when it leaves.
+//!
 //! # Invariants
 //!
+//! * A deadline moves only before its request has left, and only while the caller waits. So a change that was given up stays late.
 //! * No message waits for a timer or for a peer. A batch leaves when it is full, and otherwise in the next poll.
 //! * Only a peer that has offered or sent a batch gets one. That is known for a connection, not for an address.
 //! * Messages to a peer keep their order. A peer has gathered messages only while its outbox is empty.
@@ -28,21 +31,48 @@
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    time::Duration,
 };
 
 use super::{
     Header, Kind,
     batch::{BATCH_MESSAGES_MAX, Draft},
+    call::CallId,
     counters::{add, count},
     endpoint::Inner,
     peer::Peer,
 };
-use crate::{Defect, Env, Fabric, FabricError};
+use crate::{Clock, Defect, Env, Fabric, FabricError, Time};
 
 /// A message that leaves at once overtakes those that are gathered.
 const OVERTAKEN_BATCH: Defect = Defect::Named("overtaken-batch");
 /// A peer gets batches although it has not offered to take them.
 const UNASKED_BATCH: Defect = Defect::Named("unasked-batch");
+
+/// The time in a stalled batch counts against a call.
+const EXPIRED_DRAFT: Defect = Defect::Named("expired-draft");
+
+/// A batch has stalled if a request has waited in it for so long.
+const STALL: Duration = Duration::from_millis(10);
+
+/// The time during which any batch of an endpoint has stalled.
+#[derive(Default)]
+pub(super) struct Stalls {
+    total: Cell<Duration>,
+    counted_until: Cell<Time>,
+}
+
+impl Stalls {
+    #[inline]
+    pub fn total(&self) -> Duration {
+        self.total.get()
+    }
+
+    fn note(&self, since: Time, now: Time) {
+        let since = since.max(self.counted_until.replace(now));
+        self.total.update(|total| total + now.since(since));
+    }
+}
 
 /// The state of one connection.
 #[derive(Default)]
@@ -55,6 +85,8 @@ pub(super) struct PeerGathering {
     replied_together: Cell<bool>,
     asked_in_batch: Cell<bool>,
     draft: RefCell<Option<Draft>>,
+    /// When the draft got its first request.
+    waits_since: Cell<Option<Time>>,
     /// A gathered request follows an unanswered one. It travels in a batch even alone, so that the peer gathers its replies.
     is_pipelined: Cell<bool>,
 }
@@ -69,6 +101,10 @@ impl PeerGathering {
     #[inline]
     pub fn count(&self) -> usize {
         self.draft.borrow().as_ref().map_or(0, Draft::count)
+    }
+
+    fn has_stalled(&self, now: Time) -> bool {
+        self.waits_since.get().is_some_and(|since| now.since(since) >= STALL)
     }
 
     pub fn note_exposure(&self) {
@@ -125,6 +161,9 @@ impl<E: Env> Inner<E> {
             Draft::new(self.buffers.take())
         };
         state.draft.borrow_mut().get_or_insert_with(begin).push(header, body);
+        if header.kind() == Kind::Request && state.waits_since.get().is_none() {
+            state.waits_since.set(Some(self.env.clock().now()));
+        }
         state.is_pipelined.update(|was| was || is_pipelined);
         if state.count() == BATCH_MESSAGES_MAX {
             self.send_batch(peer);
@@ -148,9 +187,38 @@ impl<E: Env> Inner<E> {
         sent
     }
 
+    /// Sends the batches that have stalled, before their calls are taken for timed out.
+    pub(super) fn send_stalled_batches(&self, now: Time) {
+        let is_stalled = |peer: &&Rc<Peer>| peer.gathering.has_stalled(now);
+        let stalled: Vec<_> = self.gathering.borrow().iter().filter(is_stalled).cloned().collect();
+        for peer in stalled {
+            self.send_batch(&peer);
+        }
+    }
+
+    /// If the draft has stalled, gives each request the time that it had when it was gathered.
+    fn renew_if_stalled(&self, peer: &Peer, draft: &mut Draft) {
+        let Some(since) = peer.gathering.waits_since.take() else { return };
+        let now = self.env.clock().now();
+        if now.since(since) < STALL || self.env.has_defect(EXPIRED_DRAFT) {
+            return;
+        }
+        self.stalls.note(since, now);
+        draft.change_headers(|header| {
+            // The header has whole microseconds, and the caller must not give up before the server does.
+            let deadline = now + Duration::from_micros(u64::from(header.deadline_us()) + 1);
+            let id = CallId::from_wire(header.request_id());
+            if header.kind() == Kind::Request && self.calls.postpone(id, deadline) && header.sent_ticks() != 0
+            {
+                *header = header.restamped(peer.ordering.stamp(now, deadline));
+            }
+        });
+    }
+
     /// Sends what is gathered for a peer. Returns the number of messages.
     fn send_batch(&self, peer: &Rc<Peer>) -> usize {
-        let Some(draft) = peer.gathering.draft.take() else { return 0 };
+        let Some(mut draft) = peer.gathering.draft.take() else { return 0 };
+        self.renew_if_stalled(peer, &mut draft);
         assert!(peer.outbox.borrow().is_empty(), "nothing is put aside while a batch is gathered");
         let is_batch = peer.gathering.is_pipelined.take() || draft.count() > 1;
         let single = if is_batch { None } else { draft.messages().next() };

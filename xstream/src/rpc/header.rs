@@ -161,6 +161,13 @@ impl Header {
         .sealed(body)
     }
 
+    /// The same request with another [send time](Self::sent_ticks).
+    pub(super) fn restamped(mut self, sent_ticks: u32) -> Self {
+        self.status.set(sent_ticks.cast_signed());
+        self.header_checksum.set(self.computed_checksum());
+        self
+    }
+
     fn sealed(mut self, body: &[&[u8]]) -> Self {
         let (mut length, mut checksum) = (0, 0);
         for part in body.iter().filter(|part| !part.is_empty()) {

@@ -112,6 +112,16 @@ pub(super) struct Unanswered {
     pub deadline: Time,
 }
 
+/// One attempt of an [`OrderedCall`].
+#[derive(Clone, Copy)]
+pub(super) struct Attempt<'a> {
+    pub deadline: Time,
+    /// A repeat keeps its deadline: its body may say how long after the first attempt that is.
+    pub is_repeat: bool,
+    /// Where to note that it was sent.
+    pub unanswered: &'a Cell<Option<Unanswered>>,
+}
+
 /// The state of one endpoint as a caller.
 #[derive(Default)]
 pub(super) struct Ordering {
@@ -189,6 +199,7 @@ pub struct OrderedCall<'a, E: Env> {
     unanswered: Cell<Option<Unanswered>>,
     /// The latest deadline of the earlier attempts without a reply.
     earlier: Cell<Option<Time>>,
+    has_attempted: Cell<bool>,
 }
 
 impl<'a, E: Env> OrderedCall<'a, E> {
@@ -199,10 +210,16 @@ impl<'a, E: Env> OrderedCall<'a, E> {
             // Boxed, like the greeting: the futures of ordinary calls stay small.
             Box::pin(ordering.outlast_abandoned(endpoint.env().clock())).await;
         }
-        Self { endpoint, unanswered: Cell::new(None), earlier: Cell::new(None) }
+        Self {
+            endpoint,
+            unanswered: Cell::new(None),
+            earlier: Cell::new(None),
+            has_attempted: Cell::new(false),
+        }
     }
 
     /// Makes one attempt, which the server does not apply after `deadline`. That replaces [`Call::timeout`].
+    /// If the first attempt [stalls](Endpoint::stalled) before it leaves, its deadline moves by that time.
     pub async fn attempt(
         &self,
         peer: PeerId,
@@ -224,7 +241,9 @@ impl<'a, E: Env> OrderedCall<'a, E> {
         if !state.ordering.greeting.get().is_some_and(is_fresh) {
             Box::pin(self.greet(&state, deadline)).await?;
         }
-        let result = self.endpoint.send_and_wait(peer, call, body, Some((deadline, &self.unanswered))).await;
+        let attempt =
+            Attempt { deadline, is_repeat: self.has_attempted.replace(true), unanswered: &self.unanswered };
+        let result = self.endpoint.send_and_wait(peer, call, body, Some(attempt)).await;
         if matches!(result, Ok(_) | Err(RpcError::Refused { .. })) {
             self.unanswered.set(None);
         }

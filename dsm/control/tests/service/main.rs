@@ -38,6 +38,7 @@ mod secrecy;
 mod settled;
 mod several;
 mod staging;
+mod stalled_batches;
 mod stalls;
 mod timed;
 mod transit;

@@ -7,12 +7,13 @@ use std::{
 };
 
 use daos_xstream::{
-    Access, Address, Clock, Defect, Env, Fabric, IoBuffer, PeerId, Sink, join_all,
+    Access, Address, Class, Clock, Defect, Env, Fabric, IoBuffer, PeerId, Sink, Spawn, both, join_all, race,
     rpc::{
-        BATCH_MESSAGES_MAX, Batch, Call, Endpoint, EndpointConfig, HEADER_BYTES, Header, Opcode, Request,
-        Responder, RpcError, Service, Status,
+        BATCH_MESSAGES_MAX, Batch, Call, Endpoint, EndpointConfig, HEADER_BYTES, Header, Opcode, OrderedCall,
+        Request, Responder, RpcError, Service, Status,
     },
     telemetry::Registry,
+    timeout,
 };
 use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 
@@ -168,7 +169,7 @@ fn a_lone_call_and_one_with_exposed_memory_leave_at_once() {
         // A future that is polled after the call sees whether that waits for the next poll.
         let waits = async || {
             let (reply, waits) =
-                daos_xstream::both(client.call(ECHO, b"x"), async { client.endpoint.is_gathering() }).await;
+                both(client.call(ECHO, b"x"), async { client.endpoint.is_gathering() }).await;
             reply.map(|_| waits).unwrap()
         };
         assert!(!waits().await && !waits().await);
@@ -177,10 +178,10 @@ fn a_lone_call_and_one_with_exposed_memory_leave_at_once() {
             assert!(!waits().await, "with exposed memory");
             assert!(!waits().await, "an old call that is still open is no company");
         };
-        daos_xstream::both(client.call(SLOW, b""), exposing).await.0.unwrap();
+        both(client.call(SLOW, b""), exposing).await.0.unwrap();
         assert_eq!(sends(&client.endpoint, 6), 6);
         assert_eq!(client.endpoint.batch_counters().batches_sent.get(), 0);
-        assert!(daos_xstream::both(client.call(SLOW, b""), waits()).await.1, "right after another call");
+        assert!(both(client.call(SLOW, b""), waits()).await.1, "right after another call");
     });
     caller.unwrap();
     assert_eq!(endpoint.batch_counters().batches_received.get(), 1);
@@ -406,9 +407,73 @@ fn an_endpoint_that_stops_keeps_nothing_for_the_next_poll() {
             assert!(endpoint.is_gathering());
             endpoint.stop();
             assert_eq!(endpoint.batch_counters().batched_messages_sent.get(), 3);
-            daos_xstream::both(client.burst(4), async { assert!(!endpoint.is_gathering()) }).await.0
+            both(client.burst(4), async { assert!(!endpoint.is_gathering()) }).await.0
         };
-        daos_xstream::both(client.burst(4), stop).await
+        both(client.burst(4), stop).await
     });
     assert_eq!(stopped.unwrap(), (4, 4));
+}
+
+/// Never answers. Keeps each request's number, and the time that it had left.
+struct Silent(SimEnv, RefCell<Vec<(u8, Duration, Responder<SimEnv>)>>);
+
+impl Service<SimEnv> for Silent {
+    fn module(&self) -> u8 {
+        10
+    }
+
+    fn name(&self) -> &'static str {
+        "silent"
+    }
+
+    fn call(&self, request: Request<'_>, responder: Responder<SimEnv>) {
+        let left = responder.deadline().since(self.0.clock().now());
+        self.1.borrow_mut().push((request.body[0], left, responder));
+    }
+}
+
+#[test]
+fn a_stalled_change_gets_its_time_anew_unless_it_is_a_repeat_or_was_given_up() {
+    const SECOND: Duration = Duration::from_secs(1);
+    for seed in 0..8 {
+        let World { sim, engine, client, endpoint, .. } = world(seed, EndpointConfig::default());
+        let silent = Rc::new(Silent(engine.env(0), RefCell::default()));
+        endpoint.register(silent.clone());
+        let address = engine.address(0);
+        let caller = sim.block_on(&client, |env| Client::connect(env, address)).unwrap();
+        let (Client { endpoint, peer }, next_began) = (caller.clone(), Rc::new(Cell::new(None)));
+        let (env, began) = (client.env(0), next_began.clone());
+        client.env(0).scheduler().spawn(Class::Foreground, "changes", async move {
+            let (clock, call) = (env.clock(), Call { opcode: RECORD, ..Call::default() });
+            let (first, repeated) =
+                (OrderedCall::begin(&endpoint).await, OrderedCall::begin(&endpoint).await);
+            let echo = Call { opcode: ECHO, ..call };
+            repeated.attempt(peer, &echo, &[], clock.now() + SECOND).await.unwrap();
+            let (start, deadline) = (clock.now(), clock.now() + SECOND);
+            let given_up = async {
+                let ordered = OrderedCall::begin(&endpoint).await;
+                race(ordered.attempt(peer, &call, &[&[2]], deadline), async {}).await;
+            };
+            let attempts = both(
+                first.attempt(peer, &call, &[&[0]], deadline),
+                repeated.attempt(peer, &call, &[&[1]], deadline),
+            );
+            // The first change is given up after it has left.
+            let all = both(endpoint.call(peer, &echo, &[]), both(attempts, given_up));
+            assert!(timeout(clock, start + SECOND * 41 / 2, all).await.is_err());
+            drop(first);
+            OrderedCall::begin(&endpoint).await.end();
+            began.set(Some(clock.now().since(start)));
+        });
+        sim.run_until(SECOND, || caller.endpoint.is_gathering()).unwrap();
+        client.freeze(20 * SECOND);
+        sim.run_until(30 * SECOND, || next_began.get().is_some()).unwrap();
+        let in_time =
+            Vec::from_iter(silent.1.take().iter().map(|(number, left, _)| (*number, *left > SECOND / 2)));
+        assert_eq!(in_time, [(0, true), (1, false), (2, false)]);
+        assert!(
+            next_began.get().unwrap() >= 21 * SECOND,
+            "the next change has not waited for the new deadline"
+        );
+    }
 }
