@@ -30,6 +30,17 @@ impl Address {
     pub fn rest(&self) -> &str {
         self.0.split_once("://").map_or("", |(_, rest)| rest)
     }
+
+    /// What the xstreams of one engine have in common: the address without its last number, such as a port.
+    ///
+    /// ```
+    /// let common = |text: &str| text.parse::<daos_xstream::Address>().unwrap().without_xstream().to_owned();
+    /// assert_eq!(common("tcp://10.0.0.1:10416"), "tcp://10.0.0.1:");
+    /// assert_eq!(common("local:///run/daos/0.sock#12"), "local:///run/daos/0.sock#");
+    /// ```
+    pub fn without_xstream(&self) -> &str {
+        self.0.trim_end_matches(|character: char| character.is_ascii_digit())
+    }
 }
 
 impl FromStr for Address {

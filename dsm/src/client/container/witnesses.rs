@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use daos_xstream::{Class, Clock, Defect, Env, Spawn, rpc::Status, timeout};
+use daos_xstream::{Address, Class, Clock, Defect, Env, Spawn, rpc::Status, timeout};
 
 use super::{ContainerHandle, Inner};
 use crate::{
@@ -45,7 +45,8 @@ struct Witness {
     /// The lowest comes first.
     order: u64,
     ordinal: u32,
-    rank: u32,
+    /// Tells engines apart. The rank in a vpool's name does not, because another engine may host its primary.
+    engine: Vec<String>,
     hold: Hold,
 }
 
@@ -64,19 +65,21 @@ impl Witnesses {
         chosen.push(new);
         chosen.sort_by_key(|witness| witness.order);
         let [first, second, third] = &chosen[..] else { return None };
-        let spare = if second.rank == first.rank && third.rank != first.rank { 1 } else { 2 };
+        let spare = if second.engine == first.engine && third.engine != first.engine { 1 } else { 2 };
         Some(chosen.remove(spare))
     }
 }
 
 impl<E: Env> ContainerHandle<E> {
-    /// Notes that the handle is about to be used over this connection, at a target of engine `rank`.
-    pub(in crate::client) fn note_connection(&self, ordinal: u32, rank: u32, hold: &Hold) {
+    /// Notes that the handle is about to be used over this connection, at a target with these addresses.
+    pub(in crate::client) fn note_connection(&self, ordinal: u32, addresses: &[Address], hold: &Hold) {
         let (env, witnesses) = (self.caller().env(), &self.0.witnesses);
         // Handles differ in their order, so that no target is the witness of all.
         let shared = (self.0.handle.as_u64_pair().1 ^ u64::from(ordinal)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let order = if env.has_defect(PRIVATE_WITNESS) { hold.peer().0 } else { shared };
-        let spare = witnesses.offer(Witness { order, ordinal, rank, hold: hold.clone() });
+        // All of them: the engines of a node share its host, and those of two nodes may have sockets of the same name.
+        let engine = addresses.iter().map(|address| address.without_xstream().to_owned()).collect();
+        let spare = witnesses.offer(Witness { order, ordinal, engine, hold: hold.clone() });
         if env.has_defect(IDLE_WITNESS) {
             witnesses.chosen.take();
         }

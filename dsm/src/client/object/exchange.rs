@@ -82,6 +82,7 @@ impl<E: Env> ObjectIo<E> {
             let wait = wait.get_or_insert_with(|| self.container.caller().wait());
             self.name_target(wait, at.ordinal as usize);
             wait.failed(&error);
+            patience.allow_for_stalls();
             let verdict = match &error {
                 RpcError::Refused {
                     status: Status::STALE_MAP | Status::WRONG_RANK | Status::BAD_TARGET,
@@ -198,7 +199,7 @@ impl<E: Env> ObjectIo<E> {
             None => {
                 let hold = self.connect(ordinal, target, deadline).await?;
                 self.shared.ways.connected(ordinal as usize, &hold);
-                self.container.note_connection(ordinal, target.id.rank, &hold);
+                self.container.note_connection(ordinal, &target.addresses, &hold);
                 hold
             }
         };
