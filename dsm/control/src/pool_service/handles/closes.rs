@@ -2,7 +2,7 @@
 //!
 //! A new leader has to finish them, and only targets remember them. Their numbers let a target forget all others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use daos_dsm::rpc::target::CloseNumber;
 use uuid::Uuid;
@@ -14,6 +14,9 @@ pub struct Closes {
     last: u64,
     number_of: BTreeMap<Uuid, u64>,
     unfinished: BTreeSet<u64>,
+    /// Mark and number of the closes that wait to be settled. A later close finishes them too, in case their future is dropped.
+    submitted: VecDeque<(u64, u64)>,
+    submissions: u64,
 }
 
 impl Closes {
@@ -28,9 +31,17 @@ impl Closes {
         CloseNumber { series: *self.series.get_or_insert_with(random), number, oldest }
     }
 
-    /// Notes that the close of a handle is settled.
-    pub(super) fn finish(&mut self, handle: Uuid) {
-        if let Some(number) = self.number_of.remove(&handle) {
+    /// Notes that the last command of a handle's close is submitted. Returns the mark for [`finish`](Self::finish).
+    pub(super) fn submit(&mut self, handle: Uuid) -> u64 {
+        self.submissions += 1;
+        self.submitted.extend(self.number_of.remove(&handle).map(|number| (self.submissions, number)));
+        self.submissions
+    }
+
+    /// Notes that all closes which were submitted up to `mark` are settled.
+    pub(super) fn finish(&mut self, mark: u64) {
+        let settled = self.submitted.partition_point(|(own, _)| *own <= mark);
+        for (_, number) in self.submitted.drain(..settled) {
             self.unfinished.remove(&number);
         }
     }

@@ -114,20 +114,25 @@ impl<E: Env> Handles<E> {
                 pool.committed.notify_all();
                 // The engine may be back by now.
                 self.lost.notify_one();
-                pool.rdb.settled().await?;
-                pool.closes.borrow_mut().finish(handle);
-                return Ok(());
+                return Self::settle_close(pool, handle).await;
             }
         }
         let removal = self.commands.apply(pool, &Command::Close { container, handle })?;
         pool.askers.forget(handle);
         self.closed.note(handle);
-        pool.rdb.settled().await?;
-        pool.closes.borrow_mut().finish(handle);
+        Self::settle_close(pool, handle).await?;
         if let Some(removal) = removal {
             pool.tables.borrow_mut().removal_settled(removal);
         }
         pool.committed.notify_all();
+        Ok(())
+    }
+
+    /// Waits until a close's last command is settled. Only then may targets forget the close.
+    async fn settle_close(pool: &PoolState<E>, handle: Uuid) -> Result<(), Refusal> {
+        let mark = pool.closes.borrow_mut().submit(handle);
+        pool.rdb.settled().await?;
+        pool.closes.borrow_mut().finish(mark);
         Ok(())
     }
 
