@@ -88,13 +88,16 @@ async fn gather<E: Env>(links: &Rc<Links<E>>, routines: Vec<Routine>) -> Vec<Out
 }
 
 async fn send<E: Env>(links: &Links<E>, mut waiting: BTreeMap<Routine, Vec<Sender<Outcome>>>) {
+    let mut questions_max = usize::MAX;
     while !waiting.is_empty() {
-        let (routines, _) = page(waiting.keys().cloned(), BYTES_MAX);
+        let (routines, _) = page(waiting.keys().take(questions_max).cloned(), BYTES_MAX);
         let outcomes = match links.ask(Question::Batch { routines, is_urgent: false }).await {
             Ok(Advice::Batch(outcomes)) if !outcomes.is_empty() => outcomes,
             Ok(_) => vec![refused(Status::INTERNAL.into()); waiting.len()],
             Err(refusal) => vec![refused(refusal); waiting.len()],
         };
+        // The leader works on all questions, even on those whose answers do not fit.
+        questions_max = 2 * outcomes.len();
         for outcome in outcomes {
             let Some((_, senders)) = waiting.pop_first() else { return };
             senders.into_iter().for_each(|sender| sender.send(outcome.clone()));
