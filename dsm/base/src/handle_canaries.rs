@@ -20,6 +20,8 @@ pub const STALE_DESTRUCTION: Defect = Defect::Named("stale-destruction");
 pub const FORGOTTEN_CLOSE: Defect = Defect::Named("forgotten-close");
 /// A pool handle is evicted although one of its container handles is in use.
 pub const UNASKED_CHILDREN: Defect = Defect::Named("unasked-children");
+/// A container handle is evicted although its client may be cut off together with an engine.
+pub const EVICTED_ISLAND: Defect = Defect::Named("evicted-island");
 /// A vpool follows the advice of a batch, although a snapshot was taken since.
 pub const STALE_ADVICE: Defect = Defect::Named("stale-advice");
 /// Each vpool sends its own batches.

@@ -534,3 +534,25 @@ fn a_pool_handle_stays_while_vpools_see_its_container_handle_in_use() {
     assert!(survive(None));
     assert!(!survive(Some(UNASKED_CHILDREN)), "the check sees nothing");
 }
+
+/// Only a vpool on the leader's side has the handle, and it has lost the client.
+#[test]
+fn a_narrow_handle_stays_while_its_client_is_cut_off_together_with_an_engine() {
+    check_with_canary(EVICTED_ISLAND, |seed, defect| {
+        let system = system(seed, 0, defect);
+        let (user, leader) = (User::new(&system), system.leader());
+        let [near, far] = system.followers().try_into().expect("two");
+        let ordinal = near as u32 * CORES;
+        let handle = user.open([ordinal]);
+        // Once a vpool has vouched for the client, the leader does not take it for dead.
+        system.sim.partition(&system.engines[leader], &user.node);
+        system.run(Duration::from_secs(60));
+        for rank in [leader, near] {
+            system.sim.partition(&system.engines[rank], &system.engines[far]);
+            system.sim.partition(&system.engines[rank], &user.node);
+        }
+        system.run(Duration::from_secs(100));
+        system.sim.heal_all();
+        assert!(user.writes(&handle, ordinal), "the handle was evicted");
+    });
+}

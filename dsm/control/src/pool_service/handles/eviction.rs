@@ -10,7 +10,10 @@ use daos_dsm::{
     alias::alias_of,
     rpc::target::{Answer, Order},
 };
-use daos_dsm_base::{handle_canaries::UNASKED_CHILDREN, refusal::Refusal};
+use daos_dsm_base::{
+    handle_canaries::{EVICTED_ISLAND, UNASKED_CHILDREN},
+    refusal::Refusal,
+};
 use daos_xstream::{Bug, Clock, Env, Spawn, Time, race};
 use uuid::Uuid;
 
@@ -120,16 +123,21 @@ impl<E: Env> Handles<E> {
         if self.env.planted(Bug::ForgottenReader) {
             return false;
         }
+        let is_container_handle = pool.tables.borrow().container_of.contains_key(&handle);
+        if !is_gone
+            && pool.targets().miss_one()
+            && !(is_container_handle && self.env.has_defect(EVICTED_ISLAND))
+        {
+            // Its client may be cut off with that engine.
+            return true;
+        }
         // Targets know no pool handle. It is in use while one of its container handles is, whose eviction may come second.
         let mut handles = Vec::from_iter(pool.tables.borrow().opened_with(handle));
         if self.env.has_defect(UNASKED_CHILDREN) {
             handles.clear();
         }
-        if pool.tables.borrow().container_of.contains_key(&handle) {
+        if is_container_handle {
             handles.push(handle);
-        } else if !is_gone && pool.targets().miss_one() {
-            // Its client may be cut off with that engine.
-            return true;
         }
         for handle in handles {
             if self.is_used_at_holders(pool, handle, is_gone).await {
