@@ -23,6 +23,28 @@ struct Golden {
 const NEW: Golden = Golden { file: "call-costs.txt", class: UNSET };
 const STRIPED: Golden = Golden { file: "call-costs-sx.txt", class: SX };
 
+/// The most that some calls may cost in a new file system, whatever its table says.
+const BOUNDS: [(&str, &str, u64); 13] = [
+    ("library: create, write, close 3,901 B", "requests", 3),
+    ("library: create, write, close 20 KB", "requests", 4),
+    ("library: open, read, close 3,901 B", "requests", 2),
+    ("library: open, read, close 20 KB", "requests", 3),
+    ("library: O_TRUNC, write, close 20 KB", "requests", 6),
+    ("library: remove 20 KB", "requests", 3),
+    // One for each read, and the entry.
+    ("library: 20 reads of 4 KiB", "requests", 21),
+    ("library: 20 reads of 4 KiB, by the writer", "requests", 21),
+    ("library: 20 reads of 4 KiB, beside a writer", "requests", 21),
+    ("library: stat 8 MiB, beside a writer", "requests", 2),
+    ("container: open for writing, close", "orders", 0),
+    // The vpools of the superblock and of the root folder.
+    ("container: open, mount, read one file, close", "orders", 2),
+    ("container: statfs", "requests", 5),
+];
+
+/// They ask each vpool for its space in a pool of up to 64, so that the answer is exact.
+const ASK_FOR_SPACE: [&str; 2] = ["container: open for writing, close", "container: statfs"];
+
 /// The tests run side by side.
 static FILES: Mutex<()> = Mutex::new(());
 
@@ -116,6 +138,32 @@ fn rare_costs(row: &Row) -> Vec<String> {
         })
         .map(|(name, (typical, mean))| format!("{}: {typical} {name}, but {mean} on average", row.call))
         .collect()
+}
+
+#[test]
+fn the_table_of_new_file_systems_keeps_its_bounds_and_does_not_grow() {
+    let (_, lines, s3) = FILES.lock().map(|_alone| NEW.read()).expect("no other test has failed");
+    for (call, column, bound) in BOUNDS {
+        let (_, columns) = lines.iter().find(|line| line.0 == call).expect(call);
+        let figures = columns[COLUMNS.iter().position(|name| *name == column).expect(column)];
+        assert!(
+            figures.iter().all(|figure| *figure <= bound),
+            "{call}: {figures:?} {column}, and the bound is {bound}"
+        );
+    }
+    for line @ (call, columns) in &lines {
+        let grows = |(column, [first, middle, last]): (usize, &[u64; 3])| match COLUMNS[column] {
+            "space" | "bytes" if ASK_FOR_SPACE.contains(&call.as_str()) => last > middle,
+            "requests" if ASK_FOR_SPACE.contains(&call.as_str()) => middle > first || last > first,
+            _ => !is_same(column, *first, *middle) || !is_same(column, *first, *last),
+        };
+        assert!(!columns.iter().enumerate().any(grows), "a call depends on the size:\n{}", render(line));
+    }
+    // Containers are made and destroyed on all vpools.
+    let is_about_container = |line: &str| line.contains("CreateBucket") || line.contains("DeleteBucket ");
+    let growing: Vec<&str> =
+        s3.lines().filter(|line| line.contains('/') && !is_about_container(line)).collect();
+    assert!(growing.is_empty(), "requests depend on the size: {growing:#?}");
 }
 
 #[test]

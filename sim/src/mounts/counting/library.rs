@@ -3,30 +3,36 @@
 use std::time::Duration;
 
 use daos::OpenOptions;
-use daos_dsp::{Changes, Edit, File, FsError, Kind, NewEntry, Opened, SetAttributes};
+use daos_dsp::{Changes, Edit, File, Kind, NewEntry, Opened, SetAttributes};
 use daos_dsr::client::{Anchor, Container};
 use daos_xstream::IoBuffer;
 use daos_xstream_sim::SimEnv;
 
 use super::{
-    BLOCK_BYTES, Done, Folder, NARROW_BYTES, SMALL_BYTES, TINY_BYTES, make_files,
+    BLOCK_BYTES, Done, Folder, NARROW_BYTES, READS, SMALL_BYTES, TINY_BYTES,
+    maker::{Maker, make_files, write_large},
     meter::{CALLS, Meter},
-    name, scattered, write_large,
+    name, scattered,
 };
 use crate::mounts::system::{Files, attributes};
 
-/// `other` is another client.
-pub(super) async fn count(meter: &Meter, files: &Files, other: &Files) -> Done {
-    let folder = files.mkdir("/library", attributes()).await?;
+pub(super) async fn count(meter: &Meter, files: &Files, other: &Maker) -> Done {
+    let theirs = other.folder("/library").await?;
+    other.file(&theirs, b"large").await?;
+    let folder = files.open_directory("/library").await?;
     count_small_files(meter, &folder).await?;
-    count_large_files(meter, &folder, &other.open_directory("/library").await?).await?;
+    count_large_files(meter, &folder, &theirs).await?;
     count_cuts(meter, files, &folder).await?;
     count_names(meter, files).await
 }
 
 /// As `dfs_open`.
 async fn open(folder: &Folder, name: &[u8]) -> Done<File<Container<SimEnv>>> {
-    match folder.open_any(name).await?.0 {
+    file_of(folder.open_and_peek(name).await?.0)
+}
+
+fn file_of(opened: Opened<Container<SimEnv>>) -> Done<File<Container<SimEnv>>> {
+    match opened {
         Opened::File(file) => Ok(file),
         _ => Err("it is no file".into()),
     }
@@ -34,14 +40,11 @@ async fn open(folder: &Folder, name: &[u8]) -> Done<File<Container<SimEnv>>> {
 
 /// As `dfs_open` with `O_CREAT` and `O_TRUNC`, `dfs_write` and `dfs_release`.
 async fn write_whole(folder: &Folder, name: &[u8], bytes: usize) -> Done {
-    let file = match folder.create_and_stat(name, attributes()).await {
-        Err(FsError::Exists(_)) => {
-            let file = open(folder, name).await?;
-            file.set_attributes(SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
-            file
-        }
-        made => made?.0,
-    };
+    let (opened, _, is_new) = folder.create_or_open(name, attributes()).await?;
+    let file = file_of(opened)?;
+    if !is_new {
+        file.set_attributes(SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
+    }
     file.write_at(0, &vec![7; bytes]).await?;
     Ok(file.close().await?)
 }
@@ -74,14 +77,9 @@ async fn count_small_files(meter: &Meter, folder: &Folder) -> Done {
 
 async fn count_large_files(meter: &Meter, folder: &Folder, theirs: &Folder) -> Done {
     let written = write_large(folder, b"large").await?;
-    let read_at = async |file, call| read(file, scattered(call), BLOCK_BYTES).await;
-    meter
-        .row("library: random read of 4 KiB, by the writer", async |call| read_at(&written, call).await)
-        .await?;
+    count_reads(meter, ", by the writer", &written).await?;
     let beside = open(theirs, b"large").await?;
-    meter
-        .row("library: random read of 4 KiB, beside a writer", async |call| read_at(&beside, call).await)
-        .await?;
+    count_reads(meter, ", beside a writer", &beside).await?;
     let stat = async |_| Ok(theirs.stat(b"large").await.map(drop)?);
     meter.row("library: stat 8 MiB, beside a writer", stat).await?;
     let write = async |call| Ok(written.write_at(scattered(call), &[7; BLOCK_BYTES]).await?);
@@ -91,10 +89,18 @@ async fn count_large_files(meter: &Meter, folder: &Folder, theirs: &Folder) -> D
     beside.close().await?;
     written.close().await?;
     let settled = open(folder, b"large").await?;
-    meter
-        .row("library: random read of 4 KiB", async |call| read(&settled, scattered(call), BLOCK_BYTES).await)
-        .await?;
+    count_reads(meter, "", &settled).await?;
     Ok(settled.close().await?)
+}
+
+async fn count_reads(meter: &Meter, case: &str, file: &File<Container<SimEnv>>) -> Done {
+    let reads = async |call| {
+        for number in call * READS..(call + 1) * READS {
+            read(file, scattered(number), BLOCK_BYTES).await?;
+        }
+        Ok(())
+    };
+    meter.slow_row(&format!("library: {READS} reads of 4 KiB{case}"), reads).await
 }
 
 async fn count_cuts(meter: &Meter, files: &Files, folder: &Folder) -> Done {

@@ -5,6 +5,7 @@
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
+use daos_dsm::rpc::object::PROMISE_TERM;
 use daos_dsm_target::Host;
 use daos_xstream::{Clock, Env, rpc::Endpoint, telemetry::Registry};
 use daos_xstream_sim::{SimEnv, Simulation};
@@ -93,6 +94,15 @@ impl Meter {
     /// Adds a row. `make` gets the number of the call.
     pub(super) async fn row(&self, call: &str, make: impl AsyncFn(usize) -> Done) -> Done {
         self.prepared_row(call, async |number| self.cost_of(make(number)).await).await
+    }
+
+    /// The same for calls that must not gain from a promise that the last one has got.
+    pub(super) async fn slow_row(&self, call: &str, make: impl AsyncFn(usize) -> Done) -> Done {
+        let count = async |number| {
+            self.sleep(PROMISE_TERM).await;
+            self.cost_of(make(number)).await
+        };
+        self.prepared_row(call, count).await
     }
 
     /// The same for calls that need more work than is to be counted.

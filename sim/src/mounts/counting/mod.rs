@@ -1,22 +1,24 @@
 //! What each file call costs in pools of several sizes: requests, orders, log commits and bytes.
 //!
-//! Four engines serve one pool without replicas. `library` and `mount` make the calls, and `meter` counts.
+//! Four engines serve one pool without replicas. `library` and `mount` make the calls, `maker` prepares their files, and `meter` counts.
 
 use std::{error::Error, time::Duration};
 
 use daos::{OpenOptions, PoolSize, PoolSpec, Redundancy};
-use daos_dsp::{Directory, File, FormatOptions};
+use daos_dsp::{Directory, FormatOptions};
 use daos_dsr::client::Container;
 use daos_types::{Epoch, ObjectClass};
 use daos_xstream_sim::{Config, SimEnv, Simulation};
 
 mod library;
+mod maker;
 mod meter;
 mod mount;
 
 pub use meter::{Cost, Row};
 
-use super::system::{System, attributes};
+use super::system::System;
+use maker::Maker;
 use meter::Meter;
 
 /// The sizes of pools, in vpools.
@@ -61,7 +63,7 @@ pub fn measure(vpools: u32, file_class: ObjectClass) -> Done<Vec<Row>> {
         pool.container_create_posix(Some("home"), FormatOptions { file_class, ..FormatOptions::default() })
             .await?;
         let (ours, theirs) = (open_everywhere(&pool).await?, open_everywhere(&pool).await?);
-        let other = theirs.mount().await?;
+        let other = Maker::new(theirs).await?;
         Box::pin(library::count(&meter, &ours.mount().await?, &other)).await?;
         Box::pin(library::count_containers(&meter, &pool, &ours)).await?;
         for write_back in [false, true] {
@@ -96,28 +98,8 @@ fn name(prefix: &str, number: usize) -> Vec<u8> {
     format!("{prefix}-{number}").into_bytes()
 }
 
-/// Makes a file for each call of a row, with a block of data at each end.
-async fn make_files(folder: &Folder, prefix: &str, size: u64) -> Done {
-    for number in 0..meter::CALLS {
-        let file = folder.create(&name(prefix, number), attributes()).await?;
-        let head = size.min(SMALL_BYTES as u64);
-        file.write_at(0, &vec![7; head as usize]).await?;
-        if size > head {
-            file.write_at(size - BLOCK_BYTES as u64, &[7; BLOCK_BYTES]).await?;
-        }
-        file.close().await?;
-    }
-    Ok(())
-}
-
-/// Makes a file of [`LARGE_BYTES`], and leaves it open.
-async fn write_large(folder: &Folder, name: &[u8]) -> Done<File<Container<SimEnv>>> {
-    let (file, cell) = (folder.create(name, attributes()).await?, vec![7; 1 << 20]);
-    for offset in (0..LARGE_BYTES).step_by(cell.len()) {
-        file.write_at(offset, &cell).await?;
-    }
-    Ok(file)
-}
+/// The reads of one call in the rows of random reads. They come back to back, so they share one look at the entry.
+const READS: usize = 20;
 
 /// The place of a call in a large file. It lies beyond the first block, and far from that of the last call.
 fn scattered(call: usize) -> u64 {

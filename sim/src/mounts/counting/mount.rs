@@ -1,15 +1,17 @@
 //! The calls of a mount. After each call the mount stores what it has gathered, so that counts as the call's cost.
 
 use daos_dsp::{
-    Changes, FileLock, Kind, LockKind, NewEntry, Presence, RenameMode, Seek,
+    Changes, FileLock, Kind, LockKind, NewEntry, Presence, RenameMode, Seek, layout,
     mount::{Mount, Node},
 };
 use daos_dsr::client::Anchor;
 use daos_xstream_sim::SimEnv;
 
 use super::{
-    BLOCK_BYTES, Done, NARROW_BYTES, SMALL_BYTES, TINY_BYTES, make_files, meter::Meter, name, scattered,
-    write_large,
+    BLOCK_BYTES, Done, NARROW_BYTES, READS, SMALL_BYTES, TINY_BYTES,
+    maker::{Maker, make_files, write_large},
+    meter::Meter,
+    name, scattered,
 };
 use crate::mounts::system::{Files, attributes, mount};
 
@@ -21,9 +23,9 @@ struct Caller<'a> {
     folder: Node<SimEnv>,
 }
 
-/// `other` is a client of the library. It makes the files that the mount has not seen before.
-pub(super) async fn count(meter: &Meter, files: Files, other: &Files, write_back: bool) -> Done {
-    let theirs = other.mkdir(mode_of(write_back), attributes()).await?;
+/// `other` makes the files that the mount has not seen before.
+pub(super) async fn count(meter: &Meter, files: Files, other: &Maker, write_back: bool) -> Done {
+    let theirs = other.folder(mode_of(write_back)).await?;
     for (prefix, size) in [
         ("3,901 B", TINY_BYTES as u64),
         ("20 KB", SMALL_BYTES as u64),
@@ -33,6 +35,8 @@ pub(super) async fn count(meter: &Meter, files: Files, other: &Files, write_back
     ] {
         make_files(&theirs, prefix, size).await?;
     }
+    other.file(&theirs, b"large").await?;
+    other.file(&theirs, b"written").await?;
     write_large(&theirs, b"large").await?.close().await?;
     let written = write_large(&theirs, b"written").await?;
     let caller = Caller::new(meter, &files, write_back).await?;
@@ -44,36 +48,42 @@ pub(super) async fn count(meter: &Meter, files: Files, other: &Files, write_back
     Box::pin(caller.count_beside_writer()).await?;
     written.close().await?;
     caller.mount.end().await?;
-    Box::pin(count_folders(meter, &files, write_back)).await
+    Box::pin(count_folders(meter, &files, other, write_back)).await
 }
 
-/// Each call has a new mount. One that has made many folders polls the vpools of their leases, and four vpools would need fewer polls.
-async fn count_folders(meter: &Meter, files: &Files, write_back: bool) -> Done {
-    for call in ["mkdir", "rmdir"] {
-        let count = async |number| {
-            let Caller { mount, folder, .. } = Caller::new(meter, files, write_back).await?;
-            // That gets the lease of the parent, and a credit.
-            let warm_up = async {
-                mount.make(&folder, &name(call, number), new(Kind::File)).await?;
-                Ok(mount.sync_all().await?)
-            };
-            meter.cost_of(warm_up).await?;
-            let change = async {
-                match call {
-                    "mkdir" => {
-                        drop(mount.make(&folder, &name("folder", number), new(Kind::Directory)).await?)
-                    }
-                    _ => mount.rmdir(&folder, &name("folder", number)).await?,
-                }
-                Ok(mount.sync_all().await?)
-            };
-            let cost = meter.cost_of(change).await?;
-            mount.end().await?;
-            Ok(cost)
+/// A mount polls each vpool on which it has leases. So each call has a new mount, and a folder on a vpool that is new to it.
+async fn count_folders(meter: &Meter, files: &Files, other: &Maker, write_back: bool) -> Done {
+    let mode = mode_of(write_back);
+    let mkdir = async |number| loop {
+        let (caller, name) = (Caller::warm(meter, files, write_back).await?, name("folder", number));
+        let Caller { mount, folder, .. } = &caller;
+        let make = async {
+            mount.make(folder, &name, new(Kind::Directory)).await?;
+            Ok(mount.sync_all().await?)
         };
-        meter.prepared_row(&format!("{}: {call}", mode_of(write_back)), count).await?;
-    }
-    Ok(())
+        let cost = meter.cost_of(make).await?;
+        let known = [layout::superblock_object(), mount.root().object(), folder.object()];
+        let is_apart = other.is_apart(caller.find(&name).await?.object(), &known);
+        if !is_apart {
+            mount.rmdir(folder, &name).await?;
+        }
+        mount.end().await?;
+        if is_apart {
+            return Ok(cost);
+        }
+    };
+    meter.prepared_row(&format!("{mode}: mkdir"), mkdir).await?;
+    let rmdir = async |number| {
+        let Caller { mount, folder, .. } = Caller::warm(meter, files, write_back).await?;
+        let remove = async {
+            mount.rmdir(&folder, &name("folder", number)).await?;
+            Ok(mount.sync_all().await?)
+        };
+        let cost = meter.cost_of(remove).await?;
+        mount.end().await?;
+        Ok(cost)
+    };
+    meter.prepared_row(&format!("{mode}: rmdir"), rmdir).await
 }
 
 /// Names the rows of a mount, and its folder.
@@ -97,6 +107,19 @@ impl<'a> Caller<'a> {
         let (folder, _) =
             mount.lookup(&mount.root(), mode.as_bytes()).await?.0.ok_or("the folder is missing")?;
         Ok(Self { meter, mode, mount, folder })
+    }
+
+    /// One that has the lease of its folder, and a credit.
+    async fn warm(meter: &'a Meter, files: &Files, write_back: bool) -> Done<Self> {
+        let caller = Self::new(meter, files, write_back).await?;
+        let Self { mount, folder, .. } = &caller;
+        let warm_up = async {
+            mount.make(folder, b"warm", new(Kind::File)).await?;
+            mount.unlink(folder, b"warm").await?;
+            Ok(mount.sync_all().await?)
+        };
+        meter.cost_of(warm_up).await?;
+        Ok(caller)
     }
 
     async fn row(&self, call: &str, make: impl AsyncFn(usize) -> Done) -> Done {
@@ -248,8 +271,15 @@ impl<'a> Caller<'a> {
     async fn count_beside_writer(&self) -> Done {
         let (mount, file) = (&self.mount, self.open(b"written").await?);
         self.row("stat 8 MiB, beside a writer", async |_| Ok(mount.stat(&file).await.map(drop)?)).await?;
-        let read = async |call| self.read(&file, scattered(call), BLOCK_BYTES).await;
-        self.row("random read of 4 KiB, beside a writer", read).await?;
+        let reads = async |call| {
+            for number in call * READS..(call + 1) * READS {
+                self.read(&file, scattered(number), BLOCK_BYTES).await?;
+            }
+            Ok(())
+        };
+        self.meter
+            .slow_row(&format!("{}: {READS} reads of 4 KiB, beside a writer", self.mode), reads)
+            .await?;
         let write =
             async |call| Ok(mount.write(&file, scattered(call), &[7; BLOCK_BYTES]).await.map(drop)?);
         self.row("random write of 4 KiB, beside a writer", write).await?;
