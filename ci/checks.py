@@ -72,6 +72,7 @@ DEFAULT = [
     step("30-sim", Lane.COMPUTES, "membership"),
     step("30-sim", Lane.COMPUTES, "engine"),
     step("30-sim", Lane.COMPUTES, "mounts"),
+    step("30-sim", Lane.COMPUTES, "sharing"),
     step("30-sim", Lane.COMPUTES, "history"),
     step("30-sim", Lane.COMPUTES, "accounting"),
     step("30-sim", Lane.COMPUTES, "rogue"),

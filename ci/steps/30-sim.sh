@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | rogue | disks | more | canaries]  (all if left out)
+# Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | sharing | history | accounting | rogue | disks | more | canaries]  (all if left out)
 #
 # These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts, 100 that fill a pool or a quota.
-# Neither may 24 with undo and mirrors, 100 with a rogue user, 500 with disks that go back, or 60 with changes of membership.
+# Neither may 100 with shared files, 24 with undo and mirrors, 100 with a rogue user, 500 with disks that go back, or 60 with changes of membership.
 # Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
@@ -27,7 +27,7 @@ check_every_fault() {
         }'
 }
 
-for part in ${1:-engine cluster membership mounts history accounting rogue disks more canaries}; do
+for part in ${1:-engine cluster membership mounts sharing history accounting rogue disks more canaries}; do
     case $part in
     engine)
         sim --first 0 --seeds "$(extent 30 201)"
@@ -64,6 +64,11 @@ for part in ${1:-engine cluster membership mounts history accounting rogue disks
         sim --filling --seed 29722018
         sim --filling --seeds 100 --canary
         ;;
+    sharing)
+        sim --sharing --seeds "$(extent 12 100)"
+        sim --sharing --seeds "$(extent 1 4)" --twice
+        for canary in $(extent "overstayed-promise narrow-removal" all); do sim --sharing --seeds 300 --canary "$canary"; done
+        ;;
     history)
         sim --history --seeds "$(extent 4 24)"
         sim --history --seeds "$(extent 1 2)" --twice
@@ -89,6 +94,6 @@ for part in ${1:-engine cluster membership mounts history accounting rogue disks
         quick="early-flush skipped-discard read-beyond-epoch aggregated-in-use forgotten-user skipped-checksum forgotten-split forgotten-limit unchecked-read"
         for canary in $(extent "$quick" all); do sim --seeds 1000 --canary "$canary"; done
         ;;
-    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | history | accounting | rogue | disks | more | canaries]" >&2 && exit 2 ;;
+    *) echo "usage: ci/steps/30-sim.sh [engine | cluster | membership | mounts | sharing | history | accounting | rogue | disks | more | canaries]" >&2 && exit 2 ;;
     esac
 done

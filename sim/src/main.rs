@@ -59,6 +59,9 @@ struct Arguments {
     /// Simulates mounts with leases instead. With --scale: measures one stream and one folder with so many targets.
     #[arg(long, conflicts_with_all = ["cluster", "rd_fac"])]
     mounts: bool,
+    /// Simulates libraries, mounts and old clients that write, cut and remove the same files instead.
+    #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "accounting", "filling", "rogue", "disks", "scale"])]
+    sharing: bool,
     /// Simulates changes, rollbacks, streams and a mirror beside a writer instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "scale"])]
     history: bool,
@@ -180,7 +183,14 @@ fn main() -> ExitCode {
     };
     if let Some((world, _)) = mount_seeds::WORLDS
         .iter()
-        .zip([arguments.mounts, arguments.history, arguments.accounting, arguments.filling, arguments.rogue])
+        .zip([
+            arguments.mounts,
+            arguments.sharing,
+            arguments.history,
+            arguments.accounting,
+            arguments.filling,
+            arguments.rogue,
+        ])
         .find(is_wanted)
     {
         return if mount_seeds::run(world, &arguments) { ExitCode::SUCCESS } else { ExitCode::FAILURE };

@@ -18,6 +18,7 @@ pub mod history;
 mod model;
 pub mod rogue;
 pub mod scaling;
+pub mod sharing;
 mod system;
 mod work;
 

@@ -21,6 +21,14 @@ pub enum Promise {
     NoLateWrite,
     /// A file that was written and then renamed has all its bytes.
     RenamedIsWhole,
+    /// No size is too small for a write that has returned, whoever has closed the file since.
+    SizeCoversWrites,
+    /// Bytes and sizes that a cut has removed do not come back.
+    CutStays,
+    /// After the close of its only user, the entry of a file has its size.
+    SizeIsStored,
+    /// No shard keeps data of a file that was removed and closed.
+    RemovalFreesAll,
     /// Each append is there once.
     AppendsOnce,
     /// Two clients never hold one exclusive lock.

@@ -107,7 +107,7 @@ impl Door {
         daos::Client::with_engines(endpoint, ClientConfig::new(Identity { uid: 0, gid: 0 }), self.0.clone())
     }
 
-    async fn objects(&self, env: &SimEnv) -> Result<Container<SimEnv>, FsError> {
+    pub(super) async fn objects(&self, env: &SimEnv) -> Result<Container<SimEnv>, FsError> {
         let name = |text: &str| text.parse().expect("a name");
         let pool = self.service(env).pool_connect(name("tank"), Capabilities::ALL).await.map_err(failed)?;
         Ok(Container::new(&pool.container_open(name("home"), OpenOptions::WRITE).await.map_err(failed)?))
@@ -115,7 +115,11 @@ impl Door {
 
     /// The file system, through a new handle.
     pub(super) async fn open(&self, env: &SimEnv) -> Result<Files, FsError> {
-        Fs::mount(&self.objects(env).await?, options(env)).await
+        Self::files(env, &self.objects(env).await?).await
+    }
+
+    pub(super) async fn files(env: &SimEnv, objects: &Container<SimEnv>) -> Result<Files, FsError> {
+        Fs::mount(objects, options(env)).await
     }
 }
 

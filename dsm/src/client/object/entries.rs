@@ -56,6 +56,12 @@ impl<E: Env> ObjectIo<E> {
         self.shared.old_until.set(self.env().clock().now() + OLD_FOR);
     }
 
+    /// Sends no request of feature level 3 from now on. The simulator makes its old clients with this.
+    #[doc(hidden)]
+    pub fn take_long_ways(&self) {
+        self.shared.old_until.set(Time::NEVER);
+    }
+
     /// Fetches the newest values of a dkey, and [opens](Open) the file that they name. A vpool that cannot do that brings nothing.
     #[boxed]
     pub async fn open_entry(
