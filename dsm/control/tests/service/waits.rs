@@ -63,6 +63,14 @@ impl Gate<SimEnv> for StuckMount {
         responder.fail(Status::NO_SUCH_PROCEDURE, "");
     }
 
+    fn promise(&self, _: &Access<'_>, _: daos_dsm::rpc::object::Open) -> bool {
+        false
+    }
+
+    fn end_promise(&self, _: Uuid, _: u64) {}
+
+    fn end_promises_of(&self, _: Uuid, _: u64) {}
+
     fn drain(self: Rc<Self>, container: Uuid) -> Work<()> {
         Box::pin(async move {
             if container == STUCK.get() {
