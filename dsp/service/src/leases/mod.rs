@@ -267,7 +267,7 @@ impl<E: Env> Leases<E> {
         let object = daos_types::ObjectId::from_bytes(&claim.key.object).ok_or(Status::INVALID)?;
         // A transaction that holds a key has passed the gate already.
         let is_free = !self.host.is_held(holder.0, object, claim.key.dkey.as_deref())
-            && !(claim.mode == Mode::Write && self.is_promised(holder.0, &claim.key));
+            && (claim.mode != Mode::Write || !self.is_promised(holder.0, &claim.key));
         Ok(match is_free && self.table.borrow_mut().grant(holder, claim, self.now()) {
             true => Reply::Done { opening: self.opening },
             false => Reply::Denied,
