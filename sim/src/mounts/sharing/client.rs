@@ -261,14 +261,18 @@ impl Task<'_> {
         let Some(handle) = opened? else { return Ok(()) };
         self.check_named(handle.object(), slot, begun);
         let visit = Visit { handle, slot, deferred: RefCell::default() };
-        let used = self.make_calls(&visit, writes, is_nudged).await;
+        let is_brief = writes && self.below(if is_nudged { 2 } else { 3 }) == 0;
+        let used = match is_brief {
+            true => self.write_once(&visit, is_nudged).await,
+            false => self.make_calls(&visit, writes, is_nudged).await,
+        };
         if scene.deaths.get() != deaths && self.below(2) == 0 {
             self.env.clock().sleep_until(self.env.clock().now() + LINGER).await;
         }
         let object = visit.handle.object();
         if let Access::Library(files, _) = self.access
             && is_nudged
-            && self.below(3) == 0
+            && is_brief
         {
             // The use ends and the entry stays as it is, as after a death, but without the wait for an eviction.
             self.log(|| format!("drops {}", scene.file(object).name()));
@@ -286,6 +290,19 @@ impl Task<'_> {
         if self.below(4) == 0 {
             self.stat(slot).await?;
         }
+        Ok(())
+    }
+
+    /// A client that only replaces the bytes stays the sole writer. The one that it nudges writes beyond them.
+    async fn write_once(&self, visit: &Visit, is_nudged: bool) -> Result<(), FsError> {
+        self.model().operations.update(|operations| operations + 1);
+        if is_nudged {
+            return self.write_at(visit, self.one_of(&FAR)).await;
+        }
+        self.cut(visit, 0).await?;
+        self.write_at(visit, self.one_of(&NEAR)).await?;
+        self.client.scene.nudge(visit.slot);
+        self.rest(Duration::from_millis(400), |_| false).await;
         Ok(())
     }
 
@@ -367,7 +384,11 @@ impl Task<'_> {
     }
 
     async fn write(&self, visit: &Visit) -> Result<(), FsError> {
-        let (offset, (value, data)) = (self.some_offset(), self.some_data());
+        self.write_at(visit, self.some_offset()).await
+    }
+
+    async fn write_at(&self, visit: &Visit, offset: u64) -> Result<(), FsError> {
+        let (value, data) = self.some_data();
         let range: Range<u64> = offset..offset + data.len() as u64;
         let number = self.begin(visit, Effect::Write(range, value));
         visit.handle.write(offset, &data).await?;

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use daos_dsm_target::UNNOTICED_READER;
 use daos_dsp::OVERSTAYED_PROMISE;
 use daos_dsp_service::{BROKEN_PROMISE, NARROW_REMOVAL};
 use daos_types::ObjectId;
@@ -39,9 +40,10 @@ const FAULTS: u64 = 4;
 const AIMING_MAX: Duration = Duration::from_secs(2);
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
-pub const CANARIES: [(&str, Defect, Promise); 5] = [
+pub const CANARIES: [(&str, Defect, Promise); 6] = [
     ("overstayed-promise", OVERSTAYED_PROMISE, Promise::NoStaleRead),
     ("broken-promise", BROKEN_PROMISE, Promise::NoStaleRead),
+    ("unnoticed-reader", UNNOTICED_READER, Promise::SizeCoversWrites),
     ("unwidened-file", Listed(Bug::ForgottenWidth), Promise::SizeCoversWrites),
     ("unwidened-cut", Listed(Bug::ForgottenWidth), Promise::CutStays),
     ("narrow-removal", NARROW_REMOVAL, Promise::RemovalFreesAll),
