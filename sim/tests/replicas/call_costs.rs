@@ -142,7 +142,8 @@ fn rare_costs(row: &Row) -> Vec<String> {
 
 #[test]
 fn the_table_of_new_file_systems_keeps_its_bounds_and_does_not_grow() {
-    let (_, lines, s3) = FILES.lock().map(|_alone| NEW.read()).expect("no other test has failed");
+    let _alone = FILES.lock();
+    let (_, lines, s3) = NEW.read();
     for (call, column, bound) in BOUNDS {
         let (_, columns) = lines.iter().find(|line| line.0 == call).expect(call);
         let figures = columns[COLUMNS.iter().position(|name| *name == column).expect(column)];
