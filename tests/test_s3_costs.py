@@ -13,6 +13,7 @@ from collections import Counter
 from functools import partial
 from itertools import count
 
+import pytest
 from cluster import REPOSITORY
 from gateways import Bucket, Gateway, refused
 
@@ -219,6 +220,7 @@ def render(name, small, large, slack):
     return f"{PREFIX + name:<52}" + "".join(f" | {cell:>10}" for cell in [*cells, "-", "-"]) + "\n"
 
 
+@pytest.mark.slow
 def test_no_request_costs_more_than_its_row(cluster):
     cluster.start(1, size_gib=8, targets=TARGETS)
     lines, is_written = TABLE.read_text().splitlines(True), "WRITE_GOLDEN" in os.environ
