@@ -2,7 +2,7 @@
 //!
 //! | The file | Its array |
 //! |---|---|
-//! | has no bytes there | needs no removal, unless it has widened once: its home then removes the record of its width |
+//! | has no bytes there | stays. If it has widened once, so does the record of its width |
 //! | lies on its home alone | is punched in the transaction |
 //! | lies elsewhere, or is open | is punched by its home, as a note says: by a list of shards, or by the walk of the layout |
 //!
@@ -13,7 +13,7 @@
 //! * The client sends nothing after the transaction, because a rollback could have brought the file back by then.
 
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, ArrayRemoval, Change, Condition, DsrError, Step};
-use daos_types::{Epoch, ObjectId};
+use daos_types::ObjectId;
 
 use crate::{
     FsError,
@@ -50,8 +50,8 @@ impl<T: Store> Shared<T> {
         }
         let end = if inode.writing { ARRAY_BYTES_MAX } else { inode.size };
         if let Some(walk) = self.walk_of(&array, end).await? {
-            // A file that was cut may have left the record of its width.
-            if has_array || array.width(Epoch::MAX).await? > 1 {
+            // Asking for a width would cost each small file a request. A width that stays takes a hundred bytes.
+            if has_array {
                 let removal = [walk.step()];
                 transaction.add(&self.step_for_users(
                     inode.object,

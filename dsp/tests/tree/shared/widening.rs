@@ -168,7 +168,7 @@ fn stat_and_removal_cost_the_same_in_any_pool() {
         })
     };
     assert_eq!(costs(2, 1, 3), [2, 2, 2], "a pool of one vpool has no widths");
-    assert_eq!([costs(3, 3, 3), costs(2, 12, 3)], [[2, 2, 3]; 2]);
+    assert_eq!([costs(3, 3, 3), costs(2, 12, 3)], [[2, 2, 2]; 2]);
     assert_eq!(costs(3, 3, 2), [3, 3, 3]);
 }
 
@@ -281,9 +281,12 @@ fn an_orphan_that_widens_leaves_nothing() {
 
 #[test]
 fn a_file_that_was_wide_once_takes_its_width_along() {
-    for cluster in [Cluster::new(2, 4), Cluster::of_level(3, 3, 256 << 20, 2)] {
-        cluster.run(&cluster.client(), async |tree| {
-            for size in [0, 20_000] {
+    // From level 3 on, the removal of a file without bytes in its array does not ask for a width.
+    for (cluster, sizes) in
+        [(Cluster::new(2, 4), &[20_000][..]), (Cluster::of_level(3, 3, 256 << 20, 2), &[0, 20_000])]
+    {
+        cluster.run(&cluster.client(), async move |tree| {
+            for &size in sizes {
                 let file = tree.fs.create("/file", attributes()).await.expect("made");
                 let object = file.object();
                 write_cells(&file, [17]).await;
