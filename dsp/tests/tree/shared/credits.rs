@@ -111,8 +111,10 @@ fn far_from_any_limit_a_file_costs_no_more_requests_than_without_credits() {
         let client = cluster.client();
         let counted = client.clone();
         cluster.run(&client, move |tree| async move {
-            // A vpool that has just opened grants no write lease, because it may have given promises.
-            tree.sleep(Duration::from_millis(100)).await;
+            // Requests may be repeated while a vpool first asks for the handle. That is no cost of credits.
+            let first = mount(&tree, false);
+            write_files(&first, "first", 60, 9000).await;
+            first.end().await.expect("stored");
             let (mount, before) = (mount(&tree, true), counted.messages());
             write_files(&mount, "d", files, 9000).await;
             assert!(mount.has_unsynced());
