@@ -4,8 +4,8 @@
 //!
 //! * An event's memory is ours from [`Flight::begin`] until the caller is told that it is done, and not a moment longer.
 //! * Whoever changes the state of an event that has a queue holds that queue's lock, unless the event is idle.
-//! * The request of an event may wait for a batch only after a take that left finished events in its queue: the program is about to
-//!   take those, and to launch more. Whoever takes the last one sends the requests.
+//! * The request of an event may wait for a batch only after a take that left finished events in its queue.
+//!   The program is about to take those events, and to launch more. The thread that takes the last event sends the requests.
 
 use std::{
     collections::{BTreeSet, VecDeque},

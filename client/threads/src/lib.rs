@@ -157,7 +157,7 @@ impl<S: 'static> Threads<S> {
     }
 
     /// The same for a call that only starts requests. If they are gathered for a batch, `hold` says whether they may wait for more.
-    /// Whoever says so has to [`flush`](Self::flush) later.
+    /// A caller that asks for this has to [`flush`](Self::flush) later.
     pub fn call_holding<T: Send + 'static, F: Future<Output = T> + 'static>(
         &self,
         call: impl FnOnce(Rc<S>) -> F + Send + 'static,

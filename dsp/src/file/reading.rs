@@ -62,8 +62,8 @@ impl<T: Store> File<T> {
         }
     }
 
-    /// Fills the buffer from `offset`, a place beyond the first block that the caller knows to lie within the file: one
-    /// request per cell, and nothing is asked about the size. In a timed container the entry is read too, so that a mount stores what it has gathered.
+    /// Fills the buffer from `offset`, a place beyond the first block that the caller knows to lie within the file.
+    /// It takes one request per cell, and none for the size. In a timed container the entry is read too, so that a mount stores what it has gathered.
     #[boxed]
     pub async fn read_chunk(&self, offset: u64, room: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");

@@ -77,7 +77,7 @@ impl<T: Store> OpenFile<T> {
         let unused = self.step_to_be_alone(self.user())?;
         let is_at_home = entry.at.address()?.ordinal == unused.at.ordinal;
         let ending = self.in_use.borrow().clone().filter(|_| leaves && is_at_home && self.is_protected());
-        // Whoever opens the file from here on begins a use of his own.
+        // An open of the file from here on begins its own use.
         ending.iter().for_each(|in_use| in_use.state.set(UseState::Ending));
         let sole = [flags::UNREAD, if ending.is_some() { flags::ENDS_USE } else { 0 }];
         let stored = self.store(&entry, changed, Some((size, unused)), &sole).await;

@@ -95,7 +95,7 @@ fn reading_a_file_takes_the_same_few_requests_in_any_pool() {
     }
 }
 
-/// Who changes a file beside its reader.
+/// The client that changes a file beside its reader.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Writer {
     Library,

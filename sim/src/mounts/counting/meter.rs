@@ -54,7 +54,7 @@ impl Cost {
 /// The costs of one kind of call.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// Who calls, and what.
+    /// The kind of client, and its call.
     pub call: String,
     /// Each figure is that of a typical call.
     pub typical: Cost,

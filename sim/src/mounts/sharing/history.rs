@@ -42,7 +42,7 @@ impl Effect {
     }
 }
 
-/// Who makes a call.
+/// The client that makes a call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Author {
     pub(super) life: u64,
