@@ -189,6 +189,21 @@ fn the_eviction_of_a_dead_client_asks_only_the_vpools_that_it_has_touched() {
     assert!((2..=3).contains(&orders), "{orders} orders");
 }
 
+/// The question whether the handle is in use fails. That does not put the death of its client in doubt.
+#[test]
+fn a_dead_client_is_evicted_soon_although_an_engine_restarts_meanwhile() {
+    let system = system(0, 1, None);
+    let (user, observer, follower) = (User::new(&system), User::new(&system), system.followers()[0]);
+    let (dead, own) = (user.open([system.served_by(follower)]).handle(), observer.open([]));
+    user.node.kill(Loss::Process);
+    system.run(ServiceConfig::default().grace_verified - 50 * MS);
+    system.engines[follower].kill(Loss::Power);
+    system.run(100 * MS);
+    system.start_again(follower);
+    system.run(Duration::from_secs(15));
+    assert_eq!(observer.run(async move |_, _| own.closed(vec![dead]).await.expect("an answer")), [dead]);
+}
+
 #[test]
 fn a_transactional_container_tells_all_vpools() {
     let system = system(0, 1, None);

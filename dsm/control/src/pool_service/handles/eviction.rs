@@ -117,11 +117,16 @@ impl<E: Env> Handles<E> {
         since + if is_unheard { grace.max(GRACE_UNHEARD) } else { grace }
     }
 
-    /// Whether a target knows of a client who uses a handle. One that does not answer may. If its owner `is_gone` for sure, only another
+    /// Whether a target knows of a client who uses a handle. An error: one has not answered. If its owner `is_gone` for sure, only another
     /// process could use it, and nobody uses targets that are not there.
-    async fn is_used_somewhere(&self, pool: &PoolState<E>, handle: Uuid, is_gone: bool) -> bool {
+    async fn is_used_somewhere(
+        &self,
+        pool: &PoolState<E>,
+        handle: Uuid,
+        is_gone: bool,
+    ) -> Result<bool, Refusal> {
         if self.env.planted(Bug::ForgottenReader) {
-            return false;
+            return Ok(false);
         }
         let is_container_handle = pool.tables.borrow().container_of.contains_key(&handle);
         if !is_gone
@@ -129,7 +134,7 @@ impl<E: Env> Handles<E> {
             && !(is_container_handle && self.env.has_defect(EVICTED_ISLAND))
         {
             // Its client may be cut off with that engine.
-            return true;
+            return Ok(true);
         }
         // Targets know no pool handle. It is in use while one of its container handles is, whose eviction may come second.
         let mut handles = Vec::from_iter(pool.tables.borrow().opened_with(handle));
@@ -140,24 +145,26 @@ impl<E: Env> Handles<E> {
             handles.push(handle);
         }
         for handle in handles {
-            if self.is_used_at_holders(pool, handle, is_gone).await {
-                return true;
+            if self.is_used_at_holders(pool, handle, is_gone).await? {
+                return Ok(true);
             }
         }
-        false
+        Ok(false)
     }
 
     /// The same for one container handle.
-    async fn is_used_at_holders(&self, pool: &PoolState<E>, handle: Uuid, is_gone: bool) -> bool {
+    async fn is_used_at_holders(
+        &self,
+        pool: &PoolState<E>,
+        handle: Uuid,
+        is_gone: bool,
+    ) -> Result<bool, Refusal> {
         let (targets, order) = (self.holders(pool, handle).await, Order::InUse { handle });
         let answers = match is_gone {
             true => targets.ask_those_there(order).await,
             false => targets.ask(order).await.map(|answers| answers.into_iter().map(Some).collect()),
         };
-        match answers {
-            Ok(answers) => answers.iter().any(|answer| matches!(answer, Some(Answer::InUse(true)))),
-            Err(_) => true,
-        }
+        Ok(answers?.iter().any(|answer| matches!(answer, Some(Answer::InUse(true)))))
     }
 
     /// Evicts a handle, unless its user has come back meanwhile. Trouble is left to the next sweep.
@@ -168,10 +175,14 @@ impl<E: Env> Handles<E> {
             return;
         }
         let is_half_closed = pool.tables.borrow().is_half_closed(handle);
-        if self.leadership.is_wide
+        let is_used = self.leadership.is_wide
             && !is_half_closed
-            && self.is_used_somewhere(pool, handle, owner.verified).await
-        {
+            && match self.is_used_somewhere(pool, handle, owner.verified).await {
+                // Its owner is dead all the same, so the handle does not get the longer grace of one that may be cut off.
+                Err(_) if owner.verified => return,
+                is_used => is_used.unwrap_or(true),
+            };
+        if is_used {
             // Its user has asked nothing of this service yet, only of targets. A former leader knew him.
             let used = Owner { peer: None, verified: false, gone_since: Some(now) };
             pool.tables.borrow_mut().owners.entry(handle).and_modify(|owner| *owner = used);
