@@ -67,4 +67,4 @@ pub use timed::{
     rename::RenameMode,
 };
 #[doc(hidden)]
-pub use timed::{opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END};
+pub use timed::{opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END, sizes::UNNOTICED_CUT};

@@ -140,7 +140,7 @@ fn a_wide_file_is_cut_on_all_its_shards_and_leaves_nothing() {
             }
             count
         };
-        let mut before = stored().await;
+        let before = stored().await;
         for (cut, is_open) in [(None, false), (Some(0), false), (Some(18 * MIB), false), (None, true)] {
             let file = fs.create("file", Attributes::new(0o644, 1000, 1000)).await.unwrap();
             if is_open {
@@ -174,8 +174,6 @@ fn a_wide_file_is_cut_on_all_its_shards_and_leaves_nothing() {
             }
             let clock = client.env().clock();
             clock.sleep_until(clock.now() + Duration::from_secs(5)).await;
-            // The removal of a file without bytes in its array does not ask for a width, so the index table stays.
-            before += usize::from(cut == Some(0));
             assert_eq!(stored().await, before, "cut to {cut:?}, removed while open: {is_open}");
         }
     });

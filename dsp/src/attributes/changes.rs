@@ -135,6 +135,7 @@ impl Changes {
                 return Err(FsError::TooLarge(shown(name)));
             }
             inode.is_dense &= size <= inode.size;
+            inode.note_cut();
             // Another size is another content.
             (inode.size, inode.modified) = (size, now);
         }

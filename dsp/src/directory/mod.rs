@@ -4,12 +4,12 @@ use std::{cell::Cell, rc::Rc};
 
 use daos_dsr::client::{Anchor, Array, Change, Document, ObjectAddress, Page, Record, TargetObjects};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{both, boxed, join_all};
+use daos_xstream::{Time, both, boxed, join_all};
 
 use crate::{
     ExtendedAttributes, File, FileType, FsError, Inode,
     attributes::xattrs,
-    directory::path::check_name,
+    directory::{entry::Read, path::check_name},
     error::shown,
     file::WHOLE_FILE_BYTES_MAX,
     format::{
@@ -156,26 +156,45 @@ impl<T: Store> Directory<T> {
         let (object, akeys) = (Some(self.object()), akeys_without_data());
         let inode = self.shared.read_existing(&self.place, object, self.read_epoch(), akeys).await?.inode;
         self.handed_on().set(inode.options);
-        self.exact(inode).await
+        self.with_own_times(inode).await
     }
 
-    /// The attributes, with the size that a file being written has by now, or the times that a directory has.
-    pub(crate) async fn exact(&self, mut inode: Inode) -> Result<Inode, FsError> {
+    /// The attributes, with the times that a directory has.
+    async fn with_own_times(&self, mut inode: Inode) -> Result<Inode, FsError> {
         if self.shared.is_timed() && inode.file_type == FileType::Directory {
             self.shared.own_times(inode.object).await?.apply(&mut inode);
         }
-        if inode.writing {
-            let array = Array::open(&self.shared.targets, inode.object)?;
-            inode.size = inode.size.max(array.size(self.read_epoch()).await?);
-        }
         Ok(inode)
+    }
+
+    /// The same, with the size that a file being written has by now. The entry `name` was asked for after the moment `asked`.
+    /// [`FsError::NotFound`] if the file has lost that name meanwhile.
+    pub(crate) async fn exact(&self, name: &[u8], mut inode: Inode, asked: Time) -> Result<Inode, FsError> {
+        if inode.writing {
+            inode.size = self.shared.size_at(&self.place_of(name), (&inode, asked)).await?;
+        }
+        self.with_own_times(inode).await
+    }
+
+    /// The same without a second look at the entry, for callers that do not mind a cut meanwhile.
+    pub(crate) async fn completed(&self, inode: Inode) -> Result<Inode, FsError> {
+        self.exact(b"", inode, Time::NEVER).await
+    }
+
+    /// The entry of a name, with its [`exact`](Self::exact) attributes.
+    async fn exact_entry(&self, name: &[u8], akeys: &[&'static [u8]]) -> Result<Option<Read<T>>, FsError> {
+        let Some(found) = self.shared.read_with_size(&self.place_of(name), akeys).await? else {
+            return Ok(None);
+        };
+        Ok(Some(Read { inode: self.with_own_times(found.inode).await?, ..found }))
     }
 
     /// Attributes of an entry; links are not followed.
     #[boxed]
     pub async fn stat(&self, name: &[u8]) -> Result<Inode, FsError> {
         check_name(name)?;
-        self.exact(self.existing(self.read_epoch(), name).await?).await
+        let found = self.exact_entry(name, akeys_without_data()).await?;
+        found.map(|found| found.inode).ok_or_else(|| FsError::NotFound(shown(name)))
     }
 
     /// The same in one request, but the size of a file that is being written may be more, and a directory's times later.
@@ -282,8 +301,8 @@ impl<T: Store> Directory<T> {
         akeys: &[&'static [u8]],
     ) -> Result<(Inode, Vec<u8>, ExtendedAttributes), FsError> {
         check_name(name)?;
-        let found = self.shared.read_existing(&self.place_of(name), None, self.read_epoch(), akeys).await?;
-        let inode = self.exact(found.inode).await?;
+        let found = self.exact_entry(name, akeys).await?.ok_or_else(|| FsError::NotFound(shown(name)))?;
+        let inode = found.inode;
         let mut data = found.stored.first().to_vec();
         data.resize(inode.size.min(self.shared.first_block()) as usize, 0);
         Ok((inode, data, xattrs::parse(name, found.stored.xattrs())?))
@@ -448,9 +467,9 @@ impl<T: Store> Directory<T> {
     ) -> Result<Page<Entry>, FsError> {
         let page = self.list(anchor, entries_max).await?;
         let epoch = self.read_epoch();
-        let inodes = page.items.iter().map(async |name| match self.inode(epoch, name).await? {
-            Some(inode) if self.shared.is_timed() => self.exact(inode).await.map(Some),
-            inode => Ok::<_, FsError>(inode),
+        let inodes = page.items.iter().map(async |name| match self.shared.is_timed() {
+            true => Ok(self.exact_entry(name, akeys_without_data()).await?.map(|found| found.inode)),
+            false => self.inode(epoch, name).await,
         });
         let inodes = join_all(inodes).await;
         let mut items = Vec::with_capacity(page.items.len());

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use daos_dsr::client::Document;
 use daos_types::ObjectId;
-use daos_xstream::boxed;
+use daos_xstream::{Time, boxed};
 
 use crate::{
     Directory, File, FileType, Fs, FsError, Inode,
@@ -43,7 +43,8 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn open_any(&self, name: &[u8]) -> Result<(Opened<T>, Inode), FsError> {
         check_name(name)?;
-        self.open_as(name, self.look_up_to_open(name).await?).await
+        let asked = self.shared.targets.moment();
+        self.open_as(name, self.look_up_to_open(name).await?, asked).await
     }
 
     /// The same with attributes as [`peek`](Self::peek) returns them, so that no other vpool is asked for a size.
@@ -75,9 +76,18 @@ impl<T: Store> Directory<T> {
     }
 
     #[boxed]
-    async fn open_as(&self, name: &[u8], looked: Looked<T>) -> Result<(Opened<T>, Inode), FsError> {
+    async fn open_as(
+        &self,
+        name: &[u8],
+        looked: Looked<T>,
+        asked: Time,
+    ) -> Result<(Opened<T>, Inode), FsError> {
         let (opened, inode) = self.open_looked(name, looked).await?;
-        Ok((opened, self.exact(inode).await?))
+        let inode = match (self.exact(name, inode, asked).await, &opened) {
+            (Err(FsError::NotFound(_)), Opened::File(file)) => file.stat().await?,
+            (inode, _) => inode?,
+        };
+        Ok((opened, inode))
     }
 }
 
@@ -89,13 +99,14 @@ impl<T: Store> Fs<T> {
         follow: bool,
     ) -> Result<(Opened<T>, Inode), FsError> {
         let last = if follow { Last::Follow } else { Last::Keep };
+        let asked = self.0.targets.moment();
         let walked = walk_to_open(self.root(), path.as_ref(), last).await?;
         let Some(name) = walked.name else {
             let inode = walked.parent.own_inode().await?;
             return Ok((Opened::Directory(walked.parent), inode));
         };
         let inode = walked.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
-        walked.parent.open_as(&name, (inode, walked.file)).await
+        walked.parent.open_as(&name, (inode, walked.file), asked).await
     }
 
     /// Opens the file that another process has open.

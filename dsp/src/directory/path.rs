@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use daos_xstream::boxed;
+use daos_xstream::{Time, boxed};
 
 use crate::{Directory, File, FileType, FsError, Inode, error::shown, fs::Store};
 
@@ -158,14 +158,14 @@ fn finish<T: Store>(
 }
 
 impl<T: Store> Walked<T> {
-    /// Attributes of what was found.
-    pub(crate) async fn stat(self) -> Result<Inode, FsError> {
-        match self.name {
-            None => self.parent.own_inode().await,
-            Some(name) => {
-                let inode = self.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
-                self.parent.exact(inode).await
-            }
+    /// Attributes of what was found by a walk that began after the moment `asked`. `None` if it has lost its name meanwhile.
+    pub(crate) async fn stat(self, asked: Time) -> Result<Option<Inode>, FsError> {
+        let Some(name) = self.name else { return self.parent.own_inode().await.map(Some) };
+        let inode = self.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
+        let is_marked = inode.writing;
+        match self.parent.exact(&name, inode, asked).await {
+            Err(FsError::NotFound(_)) if is_marked => Ok(None),
+            inode => inode.map(Some),
         }
     }
 

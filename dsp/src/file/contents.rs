@@ -13,7 +13,7 @@ use crate::{
         path::{Last, check_name, walk},
     },
     file::OpenFile,
-    format::{folder::Touch, layout::akey},
+    format::{folder::Touch, inode::records_of, layout::akey},
     fs::{Shared, Store},
     timed::{attempts::Attempts, flags_of, timed_file::STATE},
 };
@@ -91,13 +91,18 @@ impl<T: Store> OpenFile<T> {
             steps.extend(cut);
         }
         let [size, modified, changed] = [end, now, inode.next_change(now)].map(u64::to_le_bytes);
-        let records: [Record<'_>; 5] = [
+        let flags = flags_of(inode.options, inode.writing);
+        let mut records: Vec<Record<'_>> = vec![
             (akey::DATA, head),
             (akey::SIZE, &size),
             (akey::MTIME, &modified),
             (akey::CTIME, &changed),
-            (akey::FLAGS, &flags_of(inode.options, inode.writing)),
+            (akey::FLAGS, &flags),
         ];
+        let mut cut = inode.clone();
+        cut.note_cut();
+        let mode = cut.fields_unlike(inode);
+        records.extend(records_of(&mode));
         self.try_change(&entry, (STATE, &records), steps).await
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     error::shown,
     format::{inode::akeys_without_data, layout::FileOptions, stored::Stored},
     fs::{Shared, Store, locks::Turn},
-    timed::{opening::Promised, remembered::Remembered, uses::InUse},
+    timed::{opening::Promised, remembered::Remembered, sizes::UNNOTICED_CUT, uses::InUse},
 };
 
 mod contents;
@@ -210,10 +210,10 @@ impl<T: Store> File<T> {
             return Ok(promise.entry.inode.clone());
         }
         let look = async |place: &Place<T>| {
-            let parent = file.parent(place)?;
+            let (parent, asked) = (file.parent(place)?, file.targets().moment());
             let inode = parent.inode(file.shared.read_epoch(), &place.dkey).await?;
             match inode.filter(|inode| inode.object == file.object) {
-                Some(inode) => parent.exact(inode).await,
+                Some(inode) => parent.exact(&place.dkey, inode, asked).await,
                 None => Err(FsError::NotFound(shown(&place.dkey))),
             }
         };
@@ -257,8 +257,7 @@ impl<T: Store> File<T> {
             Some(promise) => Content::of(&promise.entry, false),
             None => self.0.content_now(self.0.shared.read_epoch(), akeys_without_data()).await?,
         };
-        let size = self.0.exact_size(&content).await?;
-        self.0.check_end(&content).await.map(|()| size)
+        self.0.exact_size(&content).await
     }
 
     /// Writes the buffer's bytes in use at `offset` and gives the buffer back. A write that a full pool refuses may leave a prefix of its data,
@@ -500,12 +499,17 @@ impl<T: Store> OpenFile<T> {
         Ok(Content::of(&self.shared.read_existing(place, Some(self.object), epoch, akeys).await?, true))
     }
 
+    /// The [size](crate::timed::sizes) of the file. It fails if the end that the array has told may be that of a removed file.
     pub(crate) async fn exact_size(&self, content: &Content) -> Result<u64, FsError> {
-        if content.writing {
-            self.is_marked.set(true);
-            return Ok(content.size.max(self.array.size(self.shared.read_epoch()).await?));
+        if !content.writing {
+            return Ok(content.size);
         }
-        Ok(content.size)
+        self.is_marked.set(true);
+        let size = content.size.max(self.array.size(self.shared.read_epoch()).await?);
+        match self.shared.tells_uses() && !self.targets().has_defect(UNNOTICED_CUT) {
+            true => Ok(size.max(Box::pin(self.content_now(Epoch::MAX, akeys_without_data())).await?.size)),
+            false => Ok(size),
+        }
     }
 
     pub(crate) async fn lock(&self) -> Result<(Place<T>, Turn), FsError> {

@@ -1,7 +1,6 @@
 //! Reads of an open file: its entry beside its array, or the array alone under a [promise](crate::timed::opening).
 
 use daos_dsr::client::{DsrError, Extent, ExtentKind, ReadOutcome};
-use daos_types::Epoch;
 use daos_xstream::{IoBuffer, both, boxed};
 
 use super::{Content, FILE_BYTES_MAX, File, OpenFile};
@@ -183,11 +182,6 @@ impl<T: Store> OpenFile<T> {
             Err(error) => return (room, Err(error)),
         };
         let within = size.saturating_sub(offset).min(room.len() as u64) as usize;
-        if within < room.len()
-            && let Err(error) = self.check_end(&content).await
-        {
-            return (room, Err(error));
-        }
         room.as_mut_slice()[within..].fill(0);
         // Nobody has written to an unmarked file while its promise held, so its gaps are holes.
         let has_gap = (promise.is_none() || content.writing)
@@ -200,13 +194,5 @@ impl<T: Store> OpenFile<T> {
     fn note_change(&self, before: u64, content: &Content) -> bool {
         self.changed.set(content.changed);
         content.changed != before
-    }
-
-    /// Fails if the end that the array has told may be that of a removed file. See [`EntryRead::After`].
-    pub(super) async fn check_end(&self, content: &Content) -> Result<(), FsError> {
-        if content.writing && self.shared.tells_uses() {
-            Box::pin(self.content_now(Epoch::MAX, akeys_without_data())).await?;
-        }
-        Ok(())
     }
 }

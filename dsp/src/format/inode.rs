@@ -1,6 +1,6 @@
 //! Attributes of files and directories, and how they are stored with a directory entry.
 
-use daos_dsr::client::Record;
+use daos_dsr::{class, client::Record};
 use daos_types::{ObjectId, ObjectType};
 use zerocopy::{FromBytes, IntoBytes};
 
@@ -11,7 +11,7 @@ use crate::{
     file::FILE_BYTES_MAX,
     format::{
         extra::{Extra, WideTime},
-        layout::{self, DENSE, FileOptions, WRITING, akey},
+        layout::{self, DENSE, FileOptions, WAS_WIDE, WRITING, akey},
         stored::Stored,
     },
 };
@@ -113,6 +113,8 @@ pub struct Inode {
     pub(crate) kind: Kind,
     /// The file is known to have no holes.
     pub(crate) is_dense: bool,
+    /// Its array may have a stored width, however small the file is.
+    pub(crate) was_wide: bool,
     pub(crate) counted: Counted,
     pub(crate) extra: Extra,
 }
@@ -167,6 +169,7 @@ impl Inode {
             link: None,
             kind,
             is_dense: false,
+            was_wide: false,
             counted: Counted::Whole,
             extra: Extra::default(),
         }
@@ -314,6 +317,7 @@ impl Inode {
             link,
             kind,
             is_dense: flags & DENSE != 0,
+            was_wide: mode & WAS_WIDE != 0,
             counted: Counted::of_mode(mode),
             extra: extra.unwrap_or_default(),
         }))
@@ -326,11 +330,23 @@ impl Inode {
         differing.map(|((akey, value), _)| (akey, value.to_vec())).collect()
     }
 
+    /// To be called before a cut: the size tells no more afterwards whether the array has widened.
+    pub(crate) fn note_cut(&mut self) {
+        /// No array widens before this offset.
+        const NARROW_BYTES: u64 = 1 << 20;
+        let class = self.object.class();
+        self.was_wide |= class != class::fixed(class) && (self.writing || self.size > NARROW_BYTES);
+    }
+
     /// The records that store it.
     pub(crate) fn encode(&self) -> EncodedInode {
         let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
         EncodedInode {
-            mode: (self.counted.mode_bits() | self.kind.mode_bits() | self.permissions).to_le_bytes(),
+            mode: (flag(self.was_wide, WAS_WIDE)
+                | self.counted.mode_bits()
+                | self.kind.mode_bits()
+                | self.permissions)
+                .to_le_bytes(),
             uid: self.uid.to_le_bytes(),
             gid: self.gid.to_le_bytes(),
             size: self.size.to_le_bytes(),

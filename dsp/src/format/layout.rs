@@ -60,6 +60,8 @@ pub(crate) const DENSE: u32 = 2;
 /// Bits above the type in the mode of a file: accounting leaves out its bytes, or the file itself.
 pub(crate) const UNCOUNTED_BYTES: u32 = 1 << 16;
 pub(crate) const UNCOUNTED_FILE: u32 = 1 << 17;
+/// Another: the file was cut, and its array may have stored a width before.
+pub(crate) const WAS_WIDE: u32 = 1 << 18;
 /// The type in the mode of an entry that points to the table of links. No file has it, so release 0.1.0 refuses the entry.
 pub(crate) const POINTER_MODE: u32 = 0o160_000;
 

@@ -301,6 +301,7 @@ mod tests {
             writing: false,
             kind: if link.is_some() { crate::Kind::Symlink } else { crate::Kind::File },
             is_dense: false,
+            was_wide: false,
             counted: crate::accounting::Counted::Whole,
             extra: crate::format::extra::Extra::default(),
             link,

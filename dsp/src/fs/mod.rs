@@ -362,14 +362,23 @@ impl<T: Store> Fs<T> {
         walk(self.root(), path, last).await
     }
 
+    async fn inode_at(&self, path: &[u8], last: Last) -> Result<Inode, FsError> {
+        loop {
+            let asked = self.0.targets.moment();
+            if let Some(inode) = self.walk(path, last).await?.stat(asked).await? {
+                return Ok(inode);
+            }
+        }
+    }
+
     /// Attributes of a file or directory; links are followed.
     pub async fn stat(&self, path: impl AsRef<[u8]>) -> Result<Inode, FsError> {
-        self.walk(path.as_ref(), Last::Follow).await?.stat().await
+        self.inode_at(path.as_ref(), Last::Follow).await
     }
 
     /// Attributes of a file, directory or link; a link at the end is not followed.
     pub async fn lstat(&self, path: impl AsRef<[u8]>) -> Result<Inode, FsError> {
-        self.walk(path.as_ref(), Last::Keep).await?.stat().await
+        self.inode_at(path.as_ref(), Last::Keep).await
     }
 
     /// Opens a directory.
@@ -434,7 +443,7 @@ impl<T: Store> Fs<T> {
 
     /// What a symbolic link says.
     pub async fn readlink(&self, path: impl AsRef<[u8]>) -> Result<Vec<u8>, FsError> {
-        let inode = self.walk(path.as_ref(), Last::Keep).await?.stat().await?;
+        let inode = self.inode_at(path.as_ref(), Last::Keep).await?;
         inode.link.ok_or_else(|| FsError::Invalid(format!("{}: not a symbolic link", shown(path.as_ref()))))
     }
 

@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use daos_xstream::{Env, Time, both, boxed};
+use daos_xstream::{Clock, Env, Time, both, boxed};
 
 use super::{
     Inner, Mount, Node, Seen,
@@ -48,7 +48,8 @@ impl<E: Env> Mount<E> {
     pub async fn stat(&self, node: &Node<E>) -> Result<Seen, FsError> {
         // So that the time of the last change is the same before and after the file is closed. If that fails, there is still a lot to tell.
         let _ = self.0.sync_shared(node).await;
-        self.0.seen(node, self.0.contents(node).await?).await
+        let asked = self.0.env.clock().recent();
+        self.0.seen(node, self.0.contents(node).await?, asked).await
     }
 
     /// The extended attributes of a node.
@@ -257,11 +258,12 @@ impl<E: Env> Inner<E> {
         Ok(true)
     }
 
-    /// What is told of a node with this inode.
+    /// What is told of a node with this inode, which was current after the moment `asked`.
     pub(super) async fn seen(
         self: &Rc<Self>,
         node: &Node<E>,
         (contents, lease): Known,
+        asked: Time,
     ) -> Result<Seen, FsError> {
         let (mut inode, mut believed) = (contents.inode, Time::NEVER);
         let (mut links, mut stored_bytes, mut leases) = (inode.links(), 0, vec![lease]);
@@ -271,7 +273,8 @@ impl<E: Env> Inner<E> {
             links = count;
             leases.push(lease);
         } else if inode.writing {
-            inode = Box::pin(self.root.directory()?.exact(inode)).await?;
+            let again = async || Ok(self.contents(node).await?.0.inode.size);
+            inode.size = self.shared.size_of_marked((&inode, asked), again).await?;
             stored_bytes = rounded(inode.size);
         } else {
             (stored_bytes, believed) = self.stored_bytes(node, &inode, !contents.first.is_empty()).await?;

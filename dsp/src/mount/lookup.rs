@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use daos_dsr::client::{Anchor, Container, Page};
 use daos_types::ObjectId;
-use daos_xstream::{Env, Time, boxed};
+use daos_xstream::{Clock, Env, Time, boxed};
 
 use super::{
     Inner, Mount, Node, Seen,
@@ -38,9 +38,15 @@ impl<E: Env> Mount<E> {
         name: &[u8],
     ) -> Result<(Option<(Node<E>, Seen)>, Time), FsError> {
         let inner = &self.0;
-        let found = match inner.find(parent, name).await? {
-            Some((node, known)) => Some((node.clone(), inner.seen(&node, known).await?)),
-            None => None,
+        let found = loop {
+            let asked = inner.env.clock().recent();
+            let Some((node, known)) = inner.find(parent, name).await? else { break None };
+            let is_marked = known.0.inode.writing;
+            match inner.seen(&node, known, asked).await {
+                // It has lost its name while its size was asked for.
+                Err(FsError::NotFound(_)) if is_marked => {}
+                seen => break Some((node, seen?)),
+            }
         };
         let until = inner.promise_name(parent, name, found.as_ref().map(|(node, _)| node.object()));
         Ok((found, until))

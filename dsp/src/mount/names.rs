@@ -111,7 +111,7 @@ impl<E: Env> Mount<E> {
         let node = self.0.node_of(parent, b"(no name)", &inode, &file.0.place()?)?;
         self.0.note_open(&node, file);
         let contents = Contents { inode, first: Bytes::new(), xattrs: Bytes::new() };
-        let seen = self.0.seen(&node, (contents, None)).await?;
+        let seen = self.0.seen(&node, (contents, None), Time::NEVER).await?;
         Ok((node, seen))
     }
 
@@ -374,7 +374,7 @@ impl<E: Env> Inner<E> {
             let _ = Box::pin(self.spread_if_crowded(parent, spreads_from)).await;
         }
         let known = self.known(&node).unwrap_or((contents, None));
-        let seen = match self.seen(&node, known.clone()).await {
+        let seen = match self.seen(&node, known.clone(), Time::NEVER).await {
             Ok(seen) => seen,
             Err(_) => Seen {
                 inode: known.0.inode,

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use daos_dsr::client::Container;
-use daos_xstream::{Bug, Env, boxed};
+use daos_xstream::{Bug, Clock, Env, boxed};
 
 use super::{Inner, Mount, Node, Seen, storing::Reach};
 use crate::{File, FsError, lease::Mode};
@@ -70,6 +70,7 @@ impl<E: Env> Mount<E> {
 
 impl<E: Env> Inner<E> {
     async fn open(self: &Rc<Self>, node: &Node<E>) -> Result<Seen, FsError> {
+        let asked = self.env.clock().recent();
         let known = self.contents(node).await?;
         known.0.inode.check_regular(&node.0.name.borrow().1)?;
         if node.handle().is_none() {
@@ -79,7 +80,7 @@ impl<E: Env> Inner<E> {
         if self.are_uses_refused.get() || !self.is_kept_by_lease(node) {
             Box::pin(self.begin_use(node)).await?;
         }
-        self.seen(node, known).await
+        self.seen(node, known, asked).await
     }
 
     /// Whether a file stays until its lease is given back. An orphan is doomed by the end of its last use, before any recall.

@@ -357,7 +357,7 @@ impl<E: Env> Scan<E> {
             |inode: &Inode| inode.writing || self.has_folder_times && inode.file_type == FileType::Directory;
         let inexact = candidates.iter_mut().filter(|(found, _)| is_inexact(&found.inode));
         in_batches(inexact, async |(found, _)| {
-            found.inode = root.exact(found.inode.clone()).await?;
+            found.inode = root.completed(found.inode.clone()).await?;
             Ok(())
         })
         .await?;

@@ -245,7 +245,7 @@ impl<E: Env> Purge<E> {
             Some((seen, now)) if *seen == found.inode => now,
             _ => &found.inode,
         };
-        let now = folder.exact(entry.inode.clone()).await?;
+        let now = folder.completed(entry.inode.clone()).await?;
         if now != *expected && !shared.targets.has_defect(BLIND_PURGE) {
             return Ok(Err(Purged::Changed));
         }

@@ -155,11 +155,10 @@ impl<T: Store> Directory<T> {
     pub async fn describe(&self, name: &[u8]) -> Result<Option<(Inode, ExtendedAttributes)>, FsError> {
         check_name(name)?;
         let akeys = [akeys_without_data(), &[akey::XATTRS]].concat();
-        let Some(found) = self.shared.read(&self.place_of(name), self.read_epoch(), &akeys).await? else {
+        let Some(found) = self.shared.read_with_size(&self.place_of(name), &akeys).await? else {
             return Ok(None);
         };
-        let inode = if found.inode.writing { Box::pin(self.exact(found.inode)).await? } else { found.inode };
-        Ok(Some((inode, xattrs::parse(name, found.stored.xattrs())?)))
+        Ok(Some((found.inode, xattrs::parse(name, found.stored.xattrs())?)))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | The file | Its array |
 //! |---|---|
-//! | has no bytes there | stays. If it has widened once, so does the record of its width |
+//! | has no bytes there, and was not cut from a size at which arrays widen | has nothing to free |
 //! | lies on its home alone | is punched in the transaction |
 //! | lies elsewhere, or is open | is punched by its home, as a note says: by a list of shards, or by the walk of the layout |
 //!
@@ -50,8 +50,8 @@ impl<T: Store> Shared<T> {
         }
         let end = if inode.writing { ARRAY_BYTES_MAX } else { inode.size };
         if let Some(walk) = self.walk_of(&array, end).await? {
-            // Asking for a width would cost each small file a request. A width that stays takes a hundred bytes.
-            if has_array {
+            // Asking for a width would cost each small file a request.
+            if has_array || inode.was_wide {
                 let removal = [walk.step()];
                 transaction.add(&self.step_for_users(
                     inode.object,

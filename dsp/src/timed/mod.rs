@@ -46,6 +46,7 @@ pub(crate) mod opening;
 pub(crate) mod remembered;
 pub(crate) mod rename;
 mod reserve;
+pub(crate) mod sizes;
 pub(crate) mod spread;
 pub(crate) mod timed_file;
 pub(crate) mod transaction;

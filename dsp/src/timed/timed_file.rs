@@ -63,11 +63,13 @@ impl<T: Store> OpenFile<T> {
 
     /// Attributes and first block, as they are now.
     pub(crate) async fn inode_and_first(&self) -> Result<(Inode, Vec<u8>), FsError> {
+        let asked = self.targets().moment();
         let entry = self.entry().await?;
         let mut first = entry.stored.first().to_vec();
         let mut inode = entry.inode.clone();
         if inode.writing {
-            inode.size = inode.size.max(self.array().size(Epoch::MAX).await?);
+            let again = async || Ok(self.entry().await?.inode.size);
+            inode.size = self.shared.size_of_marked((&inode, asked), again).await?;
         }
         first.resize(inode.size.min(self.first_block()) as usize, 0);
         Ok((inode, first))

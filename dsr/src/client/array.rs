@@ -6,8 +6,8 @@ use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_xstream::{Env, IoBuffer, both, boxed};
 
 use super::{
-    ARRAY_BYTES_MAX, ArrayShape, Change, Container, DsrError, Extent, ExtentKind, ObjectAddress, Punch, Step,
-    TargetObjects, all, index::Entry, object::Object,
+    ARRAY_BYTES_MAX, ArrayEnd, ArrayShape, Change, Container, DsrError, Extent, ExtentKind, ObjectAddress,
+    Punch, Step, TargetObjects, all, index::Entry, object::Object,
 };
 use crate::striping::Piece;
 
@@ -330,14 +330,20 @@ impl<T: TargetObjects> Array<T> {
     /// One more than the highest offset that holds data at `epoch`: the maximum over the shards.
     #[boxed]
     pub async fn size(&self, epoch: Epoch) -> Result<u64, DsrError> {
+        Ok(self.end(epoch).await?.size)
+    }
+
+    /// The same, and since when nobody has cut the array.
+    #[doc(hidden)]
+    pub async fn end(&self, epoch: Epoch) -> Result<ArrayEnd, DsrError> {
         let ask = async || {
             self.0.learn_layout().await?;
             let Some(known) = self.1.known_width(&self.0) else {
                 let ends = self.ends(epoch, 0..self.0.striping().shards()).await?;
-                return Ok(ends.into_iter().max().unwrap_or(0));
+                return Ok(ends.into_iter().fold(ArrayEnd::default(), ArrayEnd::with));
             };
             // The width lies beside the first shard, and comes with its answer.
-            let first = self.0.targets().query_with_width(self.first_shard()?, epoch);
+            let first = self.0.targets().query_end(self.first_shard()?, epoch, true);
             let (first, others) = both(first, self.ends(epoch, 1..known)).await;
             let ((first, told), others) = (first?, others?);
             let width = match told {
@@ -348,15 +354,20 @@ impl<T: TargetObjects> Array<T> {
                 None => self.width(epoch).await?,
             };
             let further = self.ends(epoch, known..width).await?;
-            Ok(others.into_iter().chain(further).fold(first.size, u64::max))
+            Ok(others.into_iter().chain(further).fold(first, ArrayEnd::with))
         };
         self.0.repeat(ask).await
     }
 
     /// Where the data of each of these shards ends.
-    async fn ends(&self, epoch: Epoch, shards: impl IntoIterator<Item = u32>) -> Result<Vec<u64>, DsrError> {
-        let queries = self.0.shards(shards)?.into_iter().map(|shard| self.0.targets().query(shard, epoch));
-        all(queries.collect()).await.into_iter().map(|answer| Ok(answer?.size)).collect()
+    async fn ends(
+        &self,
+        epoch: Epoch,
+        shards: impl IntoIterator<Item = u32>,
+    ) -> Result<Vec<ArrayEnd>, DsrError> {
+        let queries =
+            self.0.shards(shards)?.into_iter().map(|shard| self.0.targets().query_end(shard, epoch, false));
+        all(queries.collect()).await.into_iter().map(|answer| Ok(answer?.0)).collect()
     }
 
     /// Removes all bytes. Earlier epochs keep them.

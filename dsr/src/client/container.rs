@@ -23,8 +23,8 @@ use daos_xstream::{Bug, Class, Clock, Env, IoBuffer, Spawn, Time, boxed};
 use uuid::Uuid;
 
 use super::{
-    Change, Condition, ContainerEpochs, DsrError, EnumeratePage, Enumeration, Extent, ExtentKind, Fetched,
-    Listing, ObjectQuery, Punch, Record, Step, TargetObjects, all, object::Object, room::Room,
+    ArrayEnd, Change, Condition, ContainerEpochs, DsrError, EnumeratePage, Enumeration, Extent, ExtentKind,
+    Fetched, Listing, ObjectQuery, Punch, Record, Step, TargetObjects, all, object::Object, room::Room,
 };
 use crate::{
     class::{Family, Schema},
@@ -599,6 +599,10 @@ impl<E: Env> TargetObjects for Container<E> {
         Ok(self.objects.open_entry(at, dkey, akeys, open).await?)
     }
 
+    fn moment(&self) -> Time {
+        self.objects.env().clock().recent()
+    }
+
     fn is_before(&self, until: Time) -> bool {
         self.objects.env().clock().now() < until
     }
@@ -644,13 +648,23 @@ impl<E: Env> TargetObjects for Container<E> {
         Ok(ObjectQuery { exists: reply.exists(), size: reply.end() })
     }
 
-    async fn query_with_width(
+    async fn query_end(
         &self,
         at: ObjectAddress,
         epoch: Epoch,
-    ) -> Result<(ObjectQuery, Option<u32>), DsrError> {
-        let reply = self.objects.query_with_width(at, epoch).await?;
-        Ok((ObjectQuery { exists: reply.exists(), size: reply.end() }, reply.width()))
+        with_width: bool,
+    ) -> Result<(ArrayEnd, Option<u32>), DsrError> {
+        let reply = match with_width {
+            true => self.objects.query_with_width(at, epoch).await?,
+            false => self.objects.query(at, epoch, None).await?,
+        };
+        // The engine's clock may run faster than this one.
+        let (now, uncut_for) = (self.objects.env().clock().now(), reply.uncut_for() / 2);
+        let uncut_since = match uncut_for.is_zero() {
+            true => Time::NEVER,
+            false => Time(now.0.saturating_sub(uncut_for.as_nanos() as u64)),
+        };
+        Ok((ArrayEnd { size: reply.end(), uncut_since }, reply.width()))
     }
 
     async fn refresh_map(&self) -> Result<(), DsrError> {

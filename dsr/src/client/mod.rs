@@ -47,8 +47,8 @@ pub use object::{Anchor, Page, ShardPlace, places_of};
 pub use patches::{Action, Patch, Patches};
 pub use patching::Patcher;
 pub use targets::{
-    ARRAY_BYTES_MAX, Change, Condition, ContainerEpochs, EnumeratePage, Enumeration, Extent, ExtentKind,
-    Fetched, Listing, ObjectQuery, Punch, Record, Step, TargetObjects,
+    ARRAY_BYTES_MAX, ArrayEnd, Change, Condition, ContainerEpochs, EnumeratePage, Enumeration, Extent,
+    ExtentKind, Fetched, Listing, ObjectQuery, Punch, Record, Step, TargetObjects,
 };
 pub use transaction::{Changing, RESTARTS_FOR, ReadScope, Transaction, TransactionState};
 

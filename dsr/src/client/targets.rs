@@ -160,6 +160,23 @@ pub struct ObjectQuery {
     pub size: u64,
 }
 
+/// Where the data of an array ends, or that of some of its shards.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ArrayEnd {
+    /// One more than the highest offset that holds data.
+    pub size: u64,
+    /// From this [moment](TargetObjects::moment) until they were asked, the shards were not punched.
+    pub uncut_since: Time,
+}
+
+impl ArrayEnd {
+    /// The end of the shards of both.
+    pub(crate) fn with(self, other: Self) -> Self {
+        Self { size: self.size.max(other.size), uncut_since: self.uncut_since.max(other.uncut_since) }
+    }
+}
+
 /// First offset that no array reaches.
 pub const ARRAY_BYTES_MAX: u64 = 1 << 63;
 
@@ -381,6 +398,12 @@ pub trait TargetObjects: Clone + 'static {
         async { Ok(OpenedEntry::default()) }
     }
 
+    /// A time of the client's monotonic clock that is not after the present.
+    #[doc(hidden)]
+    fn moment(&self) -> Time {
+        Time(0)
+    }
+
     /// Whether a promise of [`open_entry`](Self::open_entry) that ends at `until` still holds.
     #[doc(hidden)]
     fn is_before(&self, _until: Time) -> bool {
@@ -420,13 +443,15 @@ pub trait TargetObjects: Clone + 'static {
     /// Asks for an object as a whole.
     fn query(&self, at: ObjectAddress, epoch: Epoch) -> impl Future<Output = Result<ObjectQuery, DsrError>>;
 
-    /// The same for the first shard of a dynamic array. The answer may bring the array's width.
-    fn query_with_width(
+    /// Asks where the data of an array's shard ends. The first shard of a dynamic array can answer `with_width`.
+    #[doc(hidden)]
+    fn query_end(
         &self,
         at: ObjectAddress,
         epoch: Epoch,
-    ) -> impl Future<Output = Result<(ObjectQuery, Option<u32>), DsrError>> {
-        async move { Ok((self.query(at, epoch).await?, None)) }
+        _with_width: bool,
+    ) -> impl Future<Output = Result<(ArrayEnd, Option<u32>), DsrError>> {
+        async move { Ok((ArrayEnd { size: self.query(at, epoch).await?.size, uncut_since: Time::NEVER }, None)) }
     }
 
     /// Asks for the newest pool map: the pool may have grown.

@@ -1,5 +1,7 @@
 //! Replies to fetch and query.
 
+use std::time::Duration;
+
 use daos_types::{Checksum, Epoch};
 use zerocopy::{
     FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned,
@@ -282,7 +284,9 @@ fn data_of(pieces: &[FetchedPiece]) -> u64 {
 #[repr(C)]
 pub struct QueryReply {
     exists: u8,
-    reserved: [u8; 3],
+    reserved: u8,
+    /// In milliseconds, rounded down. Releases before 0.4.0 send 0.
+    uncut_for: U16,
     /// 0: not told.
     width: U32,
     end: U64,
@@ -291,13 +295,30 @@ pub struct QueryReply {
 impl QueryReply {
     /// The reply for an object that is there or not, and the end of the data of its array.
     pub fn new(exists: bool, end: u64) -> Self {
-        Self { exists: exists.into(), reserved: [0; 3], width: U32::ZERO, end: U64::new(end) }
+        Self {
+            exists: exists.into(),
+            reserved: 0,
+            uncut_for: U16::ZERO,
+            width: U32::ZERO,
+            end: U64::new(end),
+        }
     }
 
     /// The same with the width of the array.
     #[must_use]
     pub fn with_width(self, width: Option<u32>) -> Self {
         Self { width: U32::new(width.unwrap_or(0)), ..self }
+    }
+
+    /// The same with the time for which the vpool has punched no array.
+    #[must_use]
+    pub fn with_uncut_for(self, time: Duration) -> Self {
+        Self { uncut_for: U16::new(u16::try_from(time.as_millis()).unwrap_or(u16::MAX)), ..self }
+    }
+
+    /// For at least this long before the query, the vpool has punched no array of a timed container.
+    pub fn uncut_for(&self) -> Duration {
+        Duration::from_millis(self.uncut_for.get().into())
     }
 
     /// On how many shards the array lies at the epoch. `None` without the flag [`WIDTH`](super::flags::WIDTH), or if the stored value is no width.

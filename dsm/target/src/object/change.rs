@@ -119,6 +119,9 @@ fn make<E: Env>(
     handle.count_written(request.data_length());
     if handle.is_timed() {
         note_change((&handle.settling, &handle.transactions), handle.container_uuid(), request, sealed);
+        if procedure == Procedure::Punch {
+            handle.settling.punched(request.object(), target.env.clock());
+        }
     }
     Ok(sealed)
 }

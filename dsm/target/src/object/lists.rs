@@ -50,6 +50,7 @@ impl<E: Env> ObjectService<E> {
         };
         match answer {
             Ok(Some(reply)) => {
+                let reply = reply.with_uncut_for(handle.settling.uncut_for(self.env.clock()));
                 let newest = || {
                     let own = handle.settling.newest(handle.container_uuid(), request.object(), Part::Object);
                     own.max(super::width::newest(handle, request))

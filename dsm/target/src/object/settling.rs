@@ -8,10 +8,11 @@
 //! Keys share places by their hash, so this takes no memory for a change. Who shares a place with a key that is being
 //! changed waits in vain, for one write of the log.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
-use daos_types::ObjectId;
+use daos_types::{ObjectId, ObjectType};
 use daos_vos::Sealed;
+use daos_xstream::{Clock, Time};
 use uuid::Uuid;
 
 /// Places for keys, and as many for objects; a power of two.
@@ -32,16 +33,40 @@ pub struct Settling {
     objects: Box<[Cell<Sealed>]>,
     /// The newest change of a whole object: every read of a key waits for it. There are few.
     whole: Cell<Sealed>,
+    /// When an array was punched last, or the vpool was opened.
+    uncut_since: Cell<Time>,
 }
 
 impl Default for Settling {
     fn default() -> Self {
-        let places = || vec![Cell::new(Sealed::START); PLACES].into();
-        Self { keys: places(), objects: places(), whole: Cell::new(Sealed::START) }
+        Self::opened_at(Time::NEVER)
     }
 }
 
 impl Settling {
+    /// For a vpool that is opened `now`.
+    pub fn opened_at(now: Time) -> Self {
+        let places = || vec![Cell::new(Sealed::START); PLACES].into();
+        Self {
+            keys: places(),
+            objects: places(),
+            whole: Cell::new(Sealed::START),
+            uncut_since: Cell::new(now),
+        }
+    }
+
+    /// Notes a punch, which may have cut a file.
+    pub fn punched(&self, object: ObjectId, clock: &impl Clock) {
+        if object.object_type() == ObjectType::Array {
+            self.uncut_since.set(clock.now());
+        }
+    }
+
+    /// For how long no array was punched. A client that has read the entry of a file since then need not read it again.
+    pub fn uncut_for(&self, clock: &impl Clock) -> Duration {
+        clock.recent().since(self.uncut_since.get())
+    }
+
     /// Notes a change.
     #[inline]
     pub fn changed(&self, container: Uuid, object: ObjectId, part: Part<'_>, sealed: Sealed) {
@@ -85,7 +110,7 @@ fn place_below(object: usize, key: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use daos_types::{KeyOrder, ObjectClass, ObjectType};
+    use daos_types::{KeyOrder, ObjectClass};
     use daos_vos::{MediaKind, Pool, PoolOptions};
     use daos_xstream_sim::{Config, Simulation};
 

@@ -138,9 +138,18 @@ fn make(
     Ok(())
 }
 
-fn settle(vpool: (&Settling, &Transactions), container: Uuid, parts: &[TransactPart<'_>], sealed: Sealed) {
+fn settle(
+    vpool: (&Settling, &Transactions),
+    container: Uuid,
+    parts: &[TransactPart<'_>],
+    sealed: Sealed,
+    clock: &impl Clock,
+) {
     for part in parts.iter().filter(|part| part.changes()) {
         note_change(vpool, container, &part.request, sealed);
+        if part.procedure == Procedure::Punch {
+            vpool.0.punched(part.request.object(), clock);
+        }
     }
 }
 
@@ -316,7 +325,13 @@ impl<E: Env> Executor<E> {
         };
         if turn == Turn::New {
             handle.count_written(parts.iter().map(|part| part.request.data_length()).sum());
-            settle((&handle.settling, &handle.transactions), handle.container_uuid(), parts, sealed);
+            settle(
+                (&handle.settling, &handle.transactions),
+                handle.container_uuid(),
+                parts,
+                sealed,
+                self.env.clock(),
+            );
             self.uses.made(at, parts);
         }
         if turn == Turn::New || self.env.has_defect(REARMED_MARK) {
@@ -564,7 +579,7 @@ impl<E: Env> Executor<E> {
         };
         let ((), sealed) = self.retries.with_room(&vpool, share.pool, make).await?;
         if let Some(pool) = self.pools.open.borrow().get(&share.pool) {
-            settle((&pool.settling, &pool.transactions), share.container, &parts, sealed);
+            settle((&pool.settling, &pool.transactions), share.container, &parts, sealed, self.env.clock());
         }
         self.uses.made((share.pool, share.container), &parts);
         Ok(sealed)

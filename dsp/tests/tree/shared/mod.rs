@@ -16,6 +16,7 @@ mod opening;
 mod posix;
 mod removed;
 mod scans;
+mod sizes;
 mod widening;
 
 use std::{

@@ -281,17 +281,21 @@ fn an_orphan_that_widens_leaves_nothing() {
 
 #[test]
 fn a_file_that_was_wide_once_takes_its_width_along() {
-    // From level 3 on, the removal of a file without bytes in its array does not ask for a width.
-    for (cluster, sizes) in
-        [(Cluster::new(2, 4), &[20_000][..]), (Cluster::of_level(3, 3, 256 << 20, 2), &[0, 20_000])]
+    for cluster in
+        [Cluster::new(2, 4), Cluster::formatted(2, 4, false), Cluster::of_level(3, 3, 256 << 20, 2)]
     {
         cluster.run(&cluster.client(), async move |tree| {
-            for &size in sizes {
+            for (size, refills) in [(0, false), (20_000, false), (100, true)] {
                 let file = tree.fs.create("/file", attributes()).await.expect("made");
                 let object = file.object();
                 write_cells(&file, [17]).await;
+                if refills {
+                    file.refill(&vec![1; size as usize]).await.expect("refilled");
+                }
                 file.close().await.expect("closed");
                 tree.fs.truncate("/file", size).await.expect("cut");
+                // Later changes keep the memory of the cut.
+                tree.fs.truncate("/file", size / 100).await.expect("cut");
                 assert!(width_epoch(&tree, object).await.is_some());
                 tree.fs.unlink("/file").await.expect("removed");
                 assert!(is_gone(&tree, object).await, "cut to {size}");
@@ -341,6 +345,23 @@ fn a_home_that_fails_between_two_batches_begins_again() {
     };
     assert!(leaves_nothing(1, None) && leaves_nothing(3, None));
     assert!(!leaves_nothing(1, Some(EARLY_WIDTH_REMOVAL)));
+}
+
+/// Its batch is broken off, and a later round begins again.
+#[test]
+fn a_wide_removal_outlasts_an_absent_vpool() {
+    let cluster = Cluster::new(1, 8);
+    let (object, [home, first, absent]) =
+        cluster.run(&cluster.client(), async |tree| file_apart(&tree, &Vec::from_iter(64..72)).await);
+    assert!(absent != home && absent != first);
+    let engine = cluster.engines[absent].clone();
+    cluster.run(&cluster.client(), async move |tree| {
+        tree.fs.stat("/file").await.expect("there");
+        engine.freeze(Duration::from_secs(7));
+        tree.fs.unlink("/file").await.expect("removed");
+    });
+    cluster.sim.run_for(Duration::from_secs(30)).expect("it runs");
+    assert!(cluster.run(&cluster.client(), async move |tree| is_gone(&tree, object).await));
 }
 
 #[test]

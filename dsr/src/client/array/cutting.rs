@@ -54,7 +54,9 @@ impl<'a, T: TargetObjects> Tail<'a, T> {
     pub async fn next_piece(&mut self) -> Result<(u64, Vec<Step<'a>>), DsrError> {
         let (array, start, unknown) = (self.array, self.start, &self.unknown);
         let ends = array.0.repeat(async || array.ends(Epoch::MAX, unknown.iter().copied()).await).await?;
-        self.ends.extend(ends.into_iter().zip(unknown.iter().copied()).filter(|(end, _)| *end > start));
+        self.ends.extend(
+            ends.into_iter().map(|end| end.size).zip(unknown.iter().copied()).filter(|(end, _)| *end > start),
+        );
         let last = self.ends.peek().map_or(start, |(end, _)| end - 1);
         let furthest = std::iter::from_fn(|| self.ends.pop()).take(array.shards_at_once());
         self.unknown = furthest.map(|(_, shard)| shard).collect();
