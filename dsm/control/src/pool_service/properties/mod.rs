@@ -63,6 +63,7 @@ impl<E: Env> Properties<E> {
         let set: PropertiesSet = ask.body()?;
         let (pool, container) = self.pools.open_container(ask, Capabilities::SET_PROPERTIES)?;
         let changes_quota = set.quota.is_some();
+        let concerns_vpools = changes_quota || set.history.is_some() || set.schedule.is_some();
         let mut _drained = None;
         if let Some(quota) = set.quota {
             pool.tables.borrow().container_ownership(ask.handle, Capabilities::SET_ACL)?;
@@ -76,6 +77,9 @@ impl<E: Env> Properties<E> {
         if changes_quota {
             self.quotas.take_back_allowances(&pool, container).await?;
         }
-        pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await
+        if concerns_vpools {
+            pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await?;
+        }
+        Ok(())
     }
 }
