@@ -159,7 +159,8 @@ impl<T: Store> OpenFile<T> {
     }
 
     /// Writes data of which `head` bytes replace a part of the first block, and returns how many bytes it has written. Data that
-    /// replaces other data becomes visible together with its rest in the array. Else the entry is marked, and the rest is left to the caller.
+    /// replaces other data becomes visible together with its rest in the array. So does data whose rest lies on the entry's vpool, which saves
+    /// two commits. Else the entry is marked, and the rest is left to the caller.
     pub(crate) async fn write_first_timed(
         &self,
         offset: usize,
@@ -171,8 +172,15 @@ impl<T: Store> OpenFile<T> {
         }
         loop {
             let found = self.basis(|_| true).await?;
-            let replaces = (offset as u64) < found.inode.size && data.len() <= TOGETHER_BYTES_MAX;
-            let length = if replaces { data.len() } else { head };
+            let mut steps = match &data[head..] {
+                rest if rest.is_empty() || data.len() > TOGETHER_BYTES_MAX => Vec::new(),
+                rest => self.array().steps_to_write(self.first_block(), rest).await?,
+            };
+            if offset as u64 >= found.inode.size && !steps.is_empty() {
+                let ordinal = found.at.address()?.ordinal;
+                steps = if steps.iter().all(|step| step.at.ordinal == ordinal) { steps } else { Vec::new() };
+            }
+            let length = if steps.is_empty() { head } else { data.len() };
             let mut first = found.stored.first().to_vec();
             first.resize(first.len().max(offset + head), 0);
             first[offset..offset + head].copy_from_slice(&data[..head]);
@@ -184,13 +192,9 @@ impl<T: Store> OpenFile<T> {
                 vec![(akey::DATA, &first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &changed)];
             records.extend((length < data.len()).then_some((akey::FLAGS, &flags[..])));
             let change = (STATE_AND_FIRST, &records[..]);
-            let is_made = match &data[head..length] {
-                [] if length < data.len() => self.try_mark(&found, change).await?,
-                [] => self.try_change(&found, change, Vec::new()).await?,
-                rest => {
-                    let steps = self.array().steps_to_write(self.first_block(), rest).await?;
-                    self.try_change(&found, change, steps).await?
-                }
+            let is_made = match length < data.len() {
+                true => self.try_mark(&found, change).await?,
+                false => self.try_change(&found, change, steps).await?,
             };
             if is_made {
                 return Ok(length);

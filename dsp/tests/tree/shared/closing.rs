@@ -49,9 +49,14 @@ async fn stored_size(tree: &Tree) -> u64 {
     inode.size
 }
 
+/// Writes 9,000 bytes, and marks the file. A single write would not, if the array began on the entry's vpool.
+async fn mark(file: &OpenFile) {
+    file.write_at(0, &[1; 4096]).await.and(file.write_at(4096, &[1; 4904]).await).expect("written");
+}
+
 async fn marked_file(tree: &Tree) -> OpenFile {
     let file = tree.fs.create("/file", attributes()).await.expect("made");
-    file.write_at(0, &[1; 9000]).await.expect("written");
+    mark(&file).await;
     file
 }
 
@@ -91,7 +96,9 @@ fn writing_a_small_file_takes_the_same_few_requests_in_any_pool() {
             for (name, bytes) in [("tiny", 3901), ("file", 20_001), ("file", 20_000)] {
                 counts.push(requests_of(&tree, &count, write(name, bytes)).await);
             }
-            assert_eq!(counts, [3, 4, 6], "{targets} targets, {class}");
+            // An array that begins on the entry's vpool is written with the entry.
+            let is_right = counts == [3, 3, 5] || counts == [3, 4, 6] && targets > 1;
+            assert!(is_right, "{counts:?} with {targets} targets, {class}");
             assert_eq!(stored_size(&tree).await, 20_000);
             assert_eq!(tree.fs.read_file("/file").await, Ok(vec![7; 20_000]));
             // A file that was in use would go to the orphans.
@@ -126,7 +133,7 @@ fn publishing_asks_for_the_size_only_if_somebody_has_read_the_entry() {
         for (name, is_shared) in [("alone", false), ("shared", true)] {
             let new = NewEntry::new(Kind::File, of_class("SX"));
             let (file, _) = root.create_unnamed(&new).await.expect("made");
-            file.write_at(0, &[1; 9000]).await.expect("written");
+            mark(&file).await;
             if is_shared {
                 let theirs = other.open_placed(&file.place().expect("there")).await.expect("opened");
                 theirs.write_at(FAR, b"x").await.expect("written");
@@ -212,7 +219,7 @@ fn a_cut_removes_what_a_forgotten_writer_has_left_beyond_the_size() {
         let client = cluster.client();
         let (a, b) = cluster.run(&client, move |tree| async move {
             let a = tree.fs.create("/file", of_class(class)).await.expect("made");
-            a.write_at(0, &[1; 9000]).await.expect("written");
+            mark(&a).await;
             let b = tree.with_new_handle().await.fs.open("/file").await.expect("opened");
             b.write_at(9000, b"b").await.expect("written");
             (a, b)
@@ -256,7 +263,7 @@ fn the_size_has_the_bytes_of_a_writer_whose_use_was_forgotten_before_the_mark() 
     cluster.restart(Loss::Process);
     cluster.run(&client, move |tree| async move {
         let file = tree.fs.open("/file").await.expect("opened");
-        file.write_at(0, &[1; 9000]).await.expect("written");
+        mark(&file).await;
         theirs.write_at(FAR, b"x").await.expect("written");
         file.close().await.expect("closed");
         assert_eq!(stored_size(&tree).await, FAR + 1);
