@@ -59,6 +59,10 @@ pub use fs::{Fs, Options, Store};
 #[doc(hidden)]
 pub use lease::wire as lease_wire;
 #[doc(hidden)]
+pub use timed::{
+    closing::KEPT_MARK, opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END, sizes::UNNOTICED_CUT,
+};
+#[doc(hidden)]
 pub use timed::{cuts::UNSIZED_CUT, edits::BLIND_EDIT};
 pub use timed::{
     edits::{Edit, Seen},
@@ -66,5 +70,3 @@ pub use timed::{
     links::LINKS_MAX,
     rename::RenameMode,
 };
-#[doc(hidden)]
-pub use timed::{opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END, sizes::UNNOTICED_CUT};

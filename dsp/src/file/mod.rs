@@ -8,7 +8,7 @@ use std::{
 
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Record};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{IoBuffer, boxed, sync::Semaphore};
+use daos_xstream::{IoBuffer, Time, boxed, sync::Semaphore};
 
 use crate::{
     Changes, Directory, FileType, Fs, FsError, Inode, Kind, SetAttributes,
@@ -16,7 +16,7 @@ use crate::{
     error::shown,
     format::{inode::akeys_without_data, layout::FileOptions, stored::Stored},
     fs::{Shared, Store, locks::Turn},
-    timed::{opening::Promised, remembered::Remembered, sizes::UNNOTICED_CUT, uses::InUse},
+    timed::{opening::Promised, remembered::Remembered, sizes::StoredSize, uses::InUse},
 };
 
 mod contents;
@@ -110,6 +110,10 @@ impl Content {
         let Inode { size, writing, modified, changed, .. } = entry.inode;
         let first = if with_first { entry.stored.first().to_vec() } else { Vec::new() };
         Self { size, writing, modified, changed, first }
+    }
+
+    fn stored_size(&self) -> StoredSize {
+        StoredSize { size: self.size, changed: self.changed, is_marked: self.writing }
     }
 }
 
@@ -505,11 +509,9 @@ impl<T: Store> OpenFile<T> {
             return Ok(content.size);
         }
         self.is_marked.set(true);
-        let size = content.size.max(self.array.size(self.shared.read_epoch()).await?);
-        match self.shared.tells_uses() && !self.targets().has_defect(UNNOTICED_CUT) {
-            true => Ok(size.max(Box::pin(self.content_now(Epoch::MAX, akeys_without_data())).await?.size)),
-            false => Ok(size),
-        }
+        let again = async || Ok(self.content_now(Epoch::MAX, akeys_without_data()).await?.stored_size());
+        // The content may be that of a promise, and so of any age.
+        self.shared.size_of_marked(&self.array, (content.stored_size(), Time(0)), again).await
     }
 
     pub(crate) async fn lock(&self) -> Result<(Place<T>, Turn), FsError> {

@@ -3,6 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use bytes::Bytes;
+use daos_dsr::client::Array;
 use daos_xstream::{Clock, Env, Time, both, boxed};
 
 use super::{
@@ -18,6 +19,7 @@ use crate::{
     file::{FILE_BYTES_MAX, stored_bytes::rounded},
     format::folder::{OwnTimes, Touch},
     lease::{Lease, Mode},
+    timed::sizes::StoredSize,
 };
 
 /// How long the times and links of a folder that has spread are believed. They cost requests to all its parts.
@@ -273,8 +275,9 @@ impl<E: Env> Inner<E> {
             links = count;
             leases.push(lease);
         } else if inode.writing {
-            let again = async || Ok(self.contents(node).await?.0.inode.size);
-            inode.size = self.shared.size_of_marked((&inode, asked), again).await?;
+            let array = Array::open(&self.shared.targets, inode.object)?;
+            let again = async || Ok(StoredSize::of(&self.contents(node).await?.0.inode));
+            inode.size = self.shared.size_of_marked(&array, (StoredSize::of(&inode), asked), again).await?;
             stored_bytes = rounded(inode.size);
         } else {
             (stored_bytes, believed) = self.stored_bytes(node, &inode, !contents.first.is_empty()).await?;

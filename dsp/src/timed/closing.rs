@@ -9,6 +9,7 @@
 use daos_dsm::rpc::object::flags;
 use daos_dsr::client::{Change, Condition, Record, Step};
 use daos_types::Epoch;
+use daos_xstream::Defect;
 
 use crate::{
     FsError,
@@ -23,6 +24,9 @@ use crate::{
         uses::UseState,
     },
 };
+
+/// A canary: only a sole writer takes the mark away.
+pub const KEPT_MARK: Defect = Defect::Named("kept-mark");
 
 /// In a pool of so few vpools, asking them all costs no more than asking for other uses first.
 const FEW_VPOOLS: usize = 2;
@@ -106,7 +110,7 @@ impl<T: Store> OpenFile<T> {
                 self.begin_writing_timed(false).await?;
                 continue;
             }
-            ends &= inode.writing;
+            ends &= inode.writing && !self.targets().has_defect(KEPT_MARK);
             if ends && !may_ask {
                 let probed =
                     self.targets().transact(&[self.step_to_be_alone(user)?]).await.map_err(FsError::from);

@@ -34,7 +34,7 @@ use crate::{
 };
 
 pub(crate) mod attempts;
-mod closing;
+pub(crate) mod closing;
 pub(crate) mod cuts;
 pub(crate) mod edits;
 pub(crate) mod file_locks;

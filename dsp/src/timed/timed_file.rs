@@ -21,7 +21,7 @@ use crate::{
     file::{FILE_BYTES_MAX, OpenFile},
     format::{inode::AKEYS, layout::akey},
     fs::Store,
-    timed::{flags_of, is_outdated},
+    timed::{flags_of, is_outdated, sizes::StoredSize},
 };
 
 /// Most bytes that come together if some of them lie in the first block of a file and others in its array.
@@ -68,8 +68,9 @@ impl<T: Store> OpenFile<T> {
         let mut first = entry.stored.first().to_vec();
         let mut inode = entry.inode.clone();
         if inode.writing {
-            let again = async || Ok(self.entry().await?.inode.size);
-            inode.size = self.shared.size_of_marked((&inode, asked), again).await?;
+            let again = async || Ok(StoredSize::of(&self.entry().await?.inode));
+            inode.size =
+                self.shared.size_of_marked(self.array(), (StoredSize::of(&inode), asked), again).await?;
         }
         first.resize(inode.size.min(self.first_block()) as usize, 0);
         Ok((inode, first))

@@ -12,9 +12,11 @@ use super::{
 };
 
 const MS: Duration = Duration::from_millis(1);
-/// The file has a hole and one byte. The cut ends in the hole.
+/// The file has some bytes, which its stored size counts, then a hole and one more byte.
+const STORED: usize = 100;
 const BEFORE: u64 = 24_001;
-const AFTER: u64 = 10_000;
+/// Cuts that raise the stored size, and that lower it.
+const CUTS: [u64; 2] = [10_000, 0];
 const CALLS: usize = 9;
 /// Each call meets a cut after so many different delays.
 const DELAYS: usize = 12;
@@ -45,7 +47,7 @@ async fn size_by(call: usize, tree: &Tree, name: &str, begin: impl Fn()) -> u64 
 }
 
 /// The calls that have told a size which the file has never had.
-fn wrong_calls(seed: u64, canary: Option<Defect>) -> BTreeSet<usize> {
+fn wrong_calls(seed: u64, after: u64, canary: Option<Defect>) -> BTreeSet<usize> {
     let cluster = Cluster::new(seed, 3);
     canary.into_iter().for_each(|canary| cluster.sim.plant(canary));
     let (writer, reader) = (cluster.client(), cluster.client());
@@ -58,6 +60,7 @@ fn wrong_calls(seed: u64, canary: Option<Defect>) -> BTreeSet<usize> {
             let mut files = Vec::new();
             for number in 0..CALLS * DELAYS {
                 let file = tree.fs.create(format!("/{number}"), attributes()).await.expect("made");
+                file.write_at(0, &[1; STORED]).await.expect("written");
                 file.write_at(BEFORE - 1, b"x").await.expect("written");
                 files.push(file);
             }
@@ -67,7 +70,7 @@ fn wrong_calls(seed: u64, canary: Option<Defect>) -> BTreeSet<usize> {
                     turn.1.notified().await;
                 }
                 tree.sleep((number % DELAYS) as u32 * 10 * MS).await;
-                file.set_attributes(cut_to(AFTER)).await.expect("cut");
+                file.set_attributes(cut_to(after)).await.expect("cut");
             }
             std::future::pending::<()>().await;
         }
@@ -80,7 +83,7 @@ fn wrong_calls(seed: u64, canary: Option<Defect>) -> BTreeSet<usize> {
                 turn.1.notify_all();
             };
             let size = size_by(number / DELAYS, &tree, &number.to_string(), begin).await;
-            wrong.extend((size != BEFORE && size != AFTER).then_some(number / DELAYS));
+            wrong.extend((size != BEFORE && size != after).then_some(number / DELAYS));
         }
         wrong
     })
@@ -88,12 +91,9 @@ fn wrong_calls(seed: u64, canary: Option<Defect>) -> BTreeSet<usize> {
 
 #[test]
 fn a_size_beside_a_cut_is_the_old_one_or_the_new_one() {
-    for seed in [1, 2] {
-        assert_eq!(wrong_calls(seed, None), BTreeSet::new());
+    for (seed, after) in [1, 2].into_iter().zip(CUTS) {
+        assert_eq!(wrong_calls(seed, after, None), BTreeSet::new());
+        let noticed = wrong_calls(seed, after, Some(UNNOTICED_CUT));
+        assert_eq!(noticed, BTreeSet::from_iter(0..CALLS), "the check sees too little");
     }
-    assert_eq!(
-        wrong_calls(1, Some(UNNOTICED_CUT)),
-        BTreeSet::from_iter(0..CALLS),
-        "the check sees too little"
-    );
 }

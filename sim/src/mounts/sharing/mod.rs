@@ -10,8 +10,9 @@ use std::{
     time::Duration,
 };
 
+use daos_dsm_control::ServiceConfig;
 use daos_dsm_target::UNNOTICED_READER;
-use daos_dsp::OVERSTAYED_PROMISE;
+use daos_dsp::{KEPT_MARK, OVERSTAYED_PROMISE};
 use daos_dsp_service::{BROKEN_PROMISE, NARROW_REMOVAL};
 use daos_types::ObjectId;
 use daos_xstream::{
@@ -40,12 +41,13 @@ const FAULTS: u64 = 4;
 const AIMING_MAX: Duration = Duration::from_secs(2);
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
-pub const CANARIES: [(&str, Defect, Promise); 6] = [
+pub const CANARIES: [(&str, Defect, Promise); 7] = [
     ("overstayed-promise", OVERSTAYED_PROMISE, Promise::NoStaleRead),
     ("broken-promise", BROKEN_PROMISE, Promise::NoStaleRead),
     ("unnoticed-reader", UNNOTICED_READER, Promise::SizeCoversWrites),
     ("unwidened-file", Listed(Bug::ForgottenWidth), Promise::SizeCoversWrites),
     ("unwidened-cut", Listed(Bug::ForgottenWidth), Promise::CutStays),
+    ("kept-mark", KEPT_MARK, Promise::SizeIsStored),
     ("narrow-removal", NARROW_REMOVAL, Promise::RemovalFreesAll),
 ];
 
@@ -153,7 +155,8 @@ impl Cast<'_> {
         sim.run_until(LIVENESS_MAX, || self.clients.iter().all(|(_, client)| client.has_ended.get()))?;
         // A crash may have forgotten the end of a use. That use ends with its handle.
         self.clients.iter().for_each(|(node, _)| node.kill(Loss::Process));
-        sim.run_for(EVICTING)?;
+        // A client that has died before an election or a restart gets the longer grace.
+        sim.run_for(EVICTING + ServiceConfig::default().grace)?;
         let door = system.door();
         sim.block_on(&sim.add_node(1), async move |env| {
             if let Err(error) = audit::audit(&scene, &env, &door).await {
