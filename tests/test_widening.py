@@ -27,3 +27,5 @@ def test_an_existing_file_system_is_switched_at_its_root(shared_engine):
     shared_engine.run("daos", "filesystem", "set-attr", "--dynamic", root)
     shared_engine.run("daos", "filesystem", "put", f"{root}/new", input="new")
     assert [class_of(shared_engine, f"{root}/{name}") for name in ("", "old", "new")] == ["DYN_SX", "SX", "DYN_SX"]
+    shared_engine.run("daos", "filesystem", "set-attr", "--oclass", "S1", root)
+    assert "a class of its own" in shared_engine.run("daos", "filesystem", "set-attr", "--dynamic", root).stderr

@@ -102,8 +102,10 @@ pub mod flags {
     /// A change that its client had gathered: it may draw on the handle's [credit](crate::rpc::credits). From feature level 3 on.
     pub const GATHERED: u16 = 2048;
     /// Update of a document: the vpool notices from now on whether anybody reads the dkey. Only a transaction within one vpool does that.
+    /// Of an array, with the condition `Unused`: it notices whether a use begins, for the user that the condition excepts.
     pub const ARMS: u16 = 4096;
     /// Update of a document, as a condition: nobody has read the dkey since it was [armed](ARMS), in this opening of the vpool.
+    /// Of an array: no use has begun since then.
     pub const UNREAD: u16 = 8192;
     /// Update: the use that its condition `Unused` excepts ends with the change. Only a transaction within one vpool does that.
     pub const ENDS_USE: u16 = 16384;

@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bumpalo::Bump;
-use daos_dsr::client::{Change, Condition, Container, DsrError, TargetObjects};
+use daos_dsr::client::{Array, Change, Container, DsrError, TargetObjects};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Defect, Env, boxed, join_all};
 
@@ -250,7 +250,13 @@ impl<E: Env> Purge<E> {
             return Ok(Err(Purged::Changed));
         }
         if now.writing {
-            return self.end_abandoned_write(&entry, now).await.map(|()| Err(Purged::InUse));
+            return match self.end_abandoned_write(&entry, now).await {
+                // It is in use, has changed, or the pool is full. None of these may end the purge.
+                Err(FsError::Storage(error)) if error.nothing_changed() || is_outdated(&error) => {
+                    Ok(Err(Purged::InUse))
+                }
+                ended => ended.map(|()| Err(Purged::InUse)),
+            };
         }
         Ok(Ok(entry))
     }
@@ -259,6 +265,9 @@ impl<E: Env> Purge<E> {
     /// so its age begins now.
     async fn end_abandoned_write(&self, entry: &Read<Container<E>>, mut inode: Inode) -> Result<(), FsError> {
         let (shared, arena) = (&self.fs.0, Bump::new());
+        let alone = shared.check_alone(inode.object, shared.user_or_new(0)).await?;
+        inode.size =
+            entry.inode.size.max(Array::open(&shared.targets, inode.object)?.size(Epoch::MAX).await?);
         inode.set_times(None, Some(Timestamp::from_nanoseconds(shared.now())))?;
         inode.mark_changed(shared.now());
         (inode.writing, inode.is_dense) = (false, false);
@@ -266,12 +275,8 @@ impl<E: Env> Purge<E> {
         let (same, written) = entry.stored.change(akeys_without_data(), &records_of(&fields));
         let mut transaction = Transaction::new(&arena);
         transaction.at(&entry.at, same, Change::Set(&written.records()))?;
-        transaction.add(&shared.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?);
-        match transaction.commit(&shared.targets).await {
-            // It is in use, has changed, or the pool is full. None of these may end the purge.
-            Err(error) if error.nothing_changed() || is_outdated(&error) => Ok(()),
-            committed => Ok(committed?),
-        }
+        transaction.add(&alone.step);
+        Ok(transaction.commit_sole(&shared.targets, &[0, alone.flags]).await?)
     }
 
     /// Removes all entries, or none.

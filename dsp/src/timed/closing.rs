@@ -5,10 +5,11 @@
 //! * The mark goes only in a transaction that finds no other use, and the entry as it was before the size was learnt.
 //! * A writer stores its times, or has seen the entry change after its last write. So whoever has learnt a size before that write is refused.
 //! * The array is asked for its size only after no other use was found. A [sole writer](super::remembered) does not ask.
+//! * From feature level 3 on, the mark stays if a use has begun since then. A writer that dies, or drops its handle, stores no times.
 
 use daos_dsm::rpc::object::flags;
 use daos_dsr::client::{Change, Condition, Record, Step};
-use daos_types::Epoch;
+use daos_types::{Epoch, ObjectId};
 use daos_xstream::Defect;
 
 use crate::{
@@ -16,10 +17,11 @@ use crate::{
     directory::entry::Read,
     file::OpenFile,
     format::layout::akey,
-    fs::Store,
+    fs::{Shared, Store},
     timed::{
         flags_of,
         in_use::is_in_use,
+        is_outdated,
         timed_file::{STATE, has_held},
         uses::UseState,
     },
@@ -28,11 +30,38 @@ use crate::{
 /// A canary: only a sole writer takes the mark away.
 pub const KEPT_MARK: Defect = Defect::Named("kept-mark");
 
-/// In a pool of so few vpools, asking them all costs no more than asking for other uses first.
-const FEW_VPOOLS: usize = 2;
+/// After so many refusals the mark stays, and a later close takes it away.
+const REFUSALS_MAX: u32 = 8;
 
 fn is_used(outcome: &Result<(), FsError>) -> bool {
     matches!(outcome, Err(FsError::Storage(error)) if is_in_use(error))
+}
+
+/// A file had no other use a moment ago.
+pub(crate) struct Alone {
+    /// It is refused if that has changed.
+    pub(crate) step: Step<'static>,
+    /// The flags of that step.
+    pub(crate) flags: u16,
+}
+
+impl<T: Store> Shared<T> {
+    fn step_to_be_alone(&self, file: ObjectId, user: u64) -> Result<Step<'static>, FsError> {
+        self.step_for_users(file, vec![Condition::Unused(user)], Change::Nothing)
+    }
+
+    /// The number of a use; for 0, a new one that keeps two callers without a use apart.
+    pub(crate) fn user_or_new(&self, user: u64) -> u64 {
+        if user == 0 { self.uses.next_number(self.options.random) } else { user }
+    }
+
+    /// Fails if a file has any use but that of `user`, or if somebody else is storing its size. Its home notices new uses from now on.
+    pub(crate) async fn check_alone(&self, file: ObjectId, user: u64) -> Result<Alone, FsError> {
+        let step = self.step_to_be_alone(file, user)?;
+        let is_noticed = self.targets.has_level_3(step.at).await?;
+        self.targets.transact_sole(std::slice::from_ref(&step), &[flags::ARMS]).await?;
+        Ok(Alone { step, flags: if is_noticed { flags::UNREAD } else { 0 } })
+    }
 }
 
 impl<T: Store> OpenFile<T> {
@@ -60,10 +89,6 @@ impl<T: Store> OpenFile<T> {
         Ok(())
     }
 
-    fn step_to_be_alone(&self, user: u64) -> Result<Step<'static>, FsError> {
-        self.shared.step_for_users(self.object(), vec![Condition::Unused(user)], Change::Nothing)
-    }
-
     /// Does the work of [`store_size_timed`](Self::store_size_timed) with one request, if this handle is the sole writer. False: it is not.
     /// If the handle `leaves` the file, that request also ends its use.
     pub(crate) async fn store_size_alone(
@@ -78,7 +103,7 @@ impl<T: Store> OpenFile<T> {
         if !ends {
             return has_held(self.store(&entry, changed, None, &[]).await);
         }
-        let unused = self.step_to_be_alone(self.user())?;
+        let unused = self.shared.step_to_be_alone(self.object(), self.user())?;
         let is_at_home = entry.at.address()?.ordinal == unused.at.ordinal;
         let ending = self.in_use.borrow().clone().filter(|_| leaves && is_at_home && self.is_protected());
         // An open of the file from here on begins its own use.
@@ -101,7 +126,7 @@ impl<T: Store> OpenFile<T> {
         mut ends: bool,
         user: u64,
     ) -> Result<(), FsError> {
-        let (mut may_ask, mut first_seen) = (self.targets().placement().targets().len() <= FEW_VPOOLS, None);
+        let (user, mut refusals, mut first_seen) = (self.shared.user_or_new(user), 0, None);
         while changed || ends {
             let entry = self.entry().await?;
             let inode = &entry.inode;
@@ -111,28 +136,29 @@ impl<T: Store> OpenFile<T> {
                 continue;
             }
             ends &= inode.writing && !self.targets().has_defect(KEPT_MARK);
-            if ends && !may_ask {
-                let probed =
-                    self.targets().transact(&[self.step_to_be_alone(user)?]).await.map_err(FsError::from);
-                match is_used(&probed) {
-                    true => ends = false,
-                    false if has_held(probed)? => may_ask = true,
-                    false => continue,
-                }
-            }
+            let alone = match ends && refusals < REFUSALS_MAX {
+                true => match self.shared.check_alone(self.object(), user).await {
+                    Err(FsError::Storage(error)) if is_in_use(&error) => None,
+                    Err(FsError::Storage(error)) if is_outdated(&error) => continue,
+                    alone => Some(alone?),
+                },
+                false => None,
+            };
+            ends = alone.is_some();
             let has_later_time = *first_seen.get_or_insert(inode.changed) != inode.changed
                 && self.time_of_writes(inode.modified) == inode.modified;
             if !ends && (!changed || has_later_time) {
                 self.set_marked(inode.writing);
                 break;
             }
-            let size = match ends {
-                true => {
-                    Some((inode.size.max(self.array().size(Epoch::MAX).await?), self.step_to_be_alone(user)?))
+            let stored = match alone {
+                Some(Alone { step, flags }) => {
+                    let size = inode.size.max(self.array().size(Epoch::MAX).await?);
+                    self.store(&entry, changed, Some((size, step)), &[0, flags]).await
                 }
-                false => None,
+                None => self.store(&entry, changed, None, &[]).await,
             };
-            let stored = self.store(&entry, changed, size, &[]).await;
+            refusals += 1;
             if is_used(&stored) {
                 self.set_marked(true);
                 ends = false;

@@ -27,7 +27,7 @@ impl<T: Store> Shared<T> {
     async fn walk_of(&self, array: &Array<T>, end: u64) -> Result<Option<ArrayRemoval>, FsError> {
         while let Some(walk) = array.removal_by_walk(end) {
             let home = self.step_for_users(array.id(), Vec::new(), Change::Nothing)?.at;
-            match self.targets.walks_layouts(home).await {
+            match self.targets.has_level_3(home).await {
                 Err(DsrError::StaleMap { .. }) => {}
                 walks => return Ok(walks?.then_some(walk)),
             }

@@ -379,7 +379,7 @@ impl<E: Env> TargetObjects for Container<E> {
         self.parts_max
     }
 
-    async fn walks_layouts(&self, at: ObjectAddress) -> Result<bool, DsrError> {
+    async fn has_level_3(&self, at: ObjectAddress) -> Result<bool, DsrError> {
         Ok(self.objects.has_level_3(at).await?)
     }
 

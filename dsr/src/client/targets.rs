@@ -228,8 +228,8 @@ pub trait TargetObjects: Clone + 'static {
         TRANSACT_PARTS_MAX
     }
 
-    /// Whether every vpool understands a [walk](super::Walk) in a note. The first call may ask the vpool of `at`.
-    fn walks_layouts(&self, _at: ObjectAddress) -> impl Future<Output = Result<bool, DsrError>> {
+    /// Whether the system works at feature level 3, where a note may have a [walk](super::Walk). The first call may ask the vpool of `at`.
+    fn has_level_3(&self, _at: ObjectAddress) -> impl Future<Output = Result<bool, DsrError>> {
         async { Ok(false) }
     }
 

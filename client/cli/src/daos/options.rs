@@ -8,7 +8,7 @@ use daos::{
     fs::{Attributes, FileOptions, FileType, SetAttributes},
     mounter::{mount_at, mounter_of},
 };
-use daos_program::output::{Answer, Failure};
+use daos_program::output::{Answer, Failure, warn};
 use daos_types::show_size;
 use rustix::fs::{CWD, Mode, OFlags};
 use serde_json::json;
@@ -75,14 +75,19 @@ pub async fn set(
 /// `set-attr --dynamic`.
 pub async fn set_dynamic(client: &Client, place: &Remote) -> Result<Answer, Failure> {
     let changed = place.write(client, async |fs: &FileSystem| {
-        if fs.stat(&place.path).await.map_err(failure)?.object != fs.root().object() {
+        let root = fs.stat(&place.path).await.map_err(failure)?;
+        if root.object != fs.root().object() {
             let message = format!(
                 "{}: --dynamic is for a whole file system; name its root, or give this path a class with --oclass DYN_SX",
                 place.path
             );
             return Err(Failure::new(22, message));
         }
-        fs.make_files_dynamic().await.map_err(failure)
+        fs.make_files_dynamic().await.map_err(failure)?;
+        if root.options.class.is_some() {
+            warn("warning: the root folder has a class of its own, which new files keep; change it with --oclass DYN_SX");
+        }
+        Ok(())
     });
     changed.await?;
     Ok(Answer::new(json!({ "path": place.path }), ""))

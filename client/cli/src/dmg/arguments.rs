@@ -209,9 +209,9 @@ pub enum RebuildCommand {
         /// Label or UUID of the pool.
         pool: String,
     },
-    /// Pause repairs and moves, until start. Replicas that are in sync stay in sync.
+    /// Pause repairs, moves and drains, until start. Replicas that are in sync stay in sync.
     ///
-    /// This holds for all pools on the same engines. A replica that lacks only the latest changes still gets them.
+    /// Failovers still happen. A replica that lacks only the latest changes still gets them.
     Stop {
         /// Label or UUID of the pool.
         pool: String,

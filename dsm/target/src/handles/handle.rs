@@ -7,7 +7,7 @@ use daos_dsm::{
     rpc::{control::ContainerKind, target::HandleInfo},
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_types::{Cookie, Epoch, EpochRange};
+use daos_types::{Cookie, Epoch, EpochRange, ObjectId};
 use daos_vos::Container;
 use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
@@ -112,6 +112,11 @@ impl<E: Env> Handle<E> {
     /// The container.
     pub fn container_uuid(&self) -> Uuid {
         self.container_uuid
+    }
+
+    /// To be called in the step that begins a use of an array.
+    pub fn note_use(&self, array: ObjectId) {
+        self.transactions.unread.disarm_array(self.container_uuid, array);
     }
 
     /// Counts bytes that a fetch has found.

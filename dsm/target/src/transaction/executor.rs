@@ -278,6 +278,10 @@ impl<E: Env> Executor<E> {
             if part.request.has(flags::UNREAD) {
                 self.pools.transactions(container.0)?.unread.check(container.1, &part.request)?;
             }
+            if part.request.has(flags::ARMS) {
+                let transactions = self.pools.transactions(container.0)?;
+                transactions.unread.check_turn(container.1, &part.request, self.env.clock())?;
+            }
             self.uses.check(container, &part.request, part.note().is_some())?;
         }
         for part in parts.iter().take_while(|_| !self.precedence.is_idle()) {
@@ -335,7 +339,7 @@ impl<E: Env> Executor<E> {
             self.uses.made(at, parts);
         }
         if turn == Turn::New || self.env.has_defect(REARMED_MARK) {
-            handle.transactions.unread.made(at.1, parts);
+            handle.transactions.unread.made(at.1, parts, self.env.clock());
         }
         self.uses.change_uses(handle, parts);
         for ended in parts.iter().flat_map(TransactPart::ended_uses) {

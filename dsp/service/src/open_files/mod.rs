@@ -28,6 +28,8 @@ pub use walks::{EARLY_WIDTH_REMOVAL, NARROW_REMOVAL};
 pub const UNREAD_NOTES: Defect = Defect::Named("unread-notes");
 /// A canary: a request to open begins its use although the end of that use has overtaken it.
 pub const OVERTAKEN_OPEN: Defect = Defect::Named("overtaken-open");
+/// A canary: a client that stores a size misses a writer that has come and gone since it asked the array.
+pub const UNNOTICED_USE: Defect = Defect::Named("unnoticed-use");
 
 /// Has every target of this xstream keep uses and notes.
 pub fn offer<E: Env>(env: &E) {

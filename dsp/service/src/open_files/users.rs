@@ -34,7 +34,7 @@ use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    OVERTAKEN_OPEN, OpenFiles,
+    OVERTAKEN_OPEN, OpenFiles, UNNOTICED_USE,
     ledger::Resource,
     notes::put_note,
     table::{InUse, Key, State, Users, Uses, key_of_use, uses},
@@ -186,6 +186,9 @@ impl<E: Env> OpenFiles<E> {
             state.begin((container, handle.uuid), slot, of);
             state.young[1].push((handle.uuid, slot, of));
             self.identify(handle);
+            if !self.env.has_defect(UNNOTICED_USE) {
+                handle.note_use(of.object);
+            }
         }
         Ok(users.told(&key))
     }

@@ -6,8 +6,9 @@ use daos_dsm_target::{REARMED_MARK, UNNOTICED_READER};
 use daos_dsp::{
     ASSUMED_END, Attributes, Changes, Edit, File, FileOptions, Kind, NewEntry, Opened, SetAttributes,
 };
+use daos_dsp_service::UNNOTICED_USE;
 use daos_dsr::client::Container;
-use daos_xstream::{Defect, join_all, race};
+use daos_xstream::{Class, Defect, Env, Spawn, join_all, race};
 use daos_xstream_sim::{Loss, SimEnv};
 
 use super::{
@@ -252,6 +253,39 @@ fn the_size_has_the_bytes_of_a_dead_second_writer() {
     };
     assert_eq!([2, 3, 4].map(|seed| size(seed, None)), [FAR + 1; 3]);
     assert_eq!(size(2, Some(UNNOTICED_READER)), 9000, "the check sees nothing");
+}
+
+/// The last closer is far from the engines. Between its steps another writer opens the file, writes, and ends without a close.
+#[test]
+fn the_size_has_the_bytes_of_a_writer_that_comes_and_goes_during_a_close() {
+    let keeps_size = |seed, delay_ms, defect| {
+        let cluster = cluster_with(seed, defect);
+        let (closer, writer) = (cluster.client(), cluster.client());
+        let file = cluster.run(&closer, |tree| async move {
+            let file = marked_file(&tree).await;
+            // It is the sole writer no more.
+            tree.fs.stat("/file").await.expect("there");
+            file
+        });
+        let has_closed = Rc::new(Cell::new(false));
+        let (sim, engines, closed) = (cluster.sim.clone(), cluster.engines.clone(), has_closed.clone());
+        cluster.run(&writer, move |tree| async move {
+            tree.fs.stat("/file").await.expect("there");
+            engines.iter().for_each(|engine| sim.set_distance(&closer, engine, Duration::from_millis(50)));
+            closer.env(0).scheduler().spawn(Class::Foreground, "close", async move {
+                file.close().await.expect("closed");
+                closed.set(true);
+            });
+            tree.sleep(Duration::from_millis(delay_ms)).await;
+            tree.fs.open("/file").await.expect("opened").write_at(10_000, b"x").await.expect("written");
+            tree.fs.sync().await.expect("its use has ended");
+            tree.sleep(Duration::from_secs(3)).await;
+            has_closed.get() && tree.fs.stat("/file").await.expect("there").size == 10_001
+        })
+    };
+    let delays = || (75..600).step_by(100);
+    assert!([1, 2].into_iter().all(|seed| delays().all(|delay| keeps_size(seed, delay, None))));
+    assert!(!delays().all(|delay| keeps_size(2, delay, Some(UNNOTICED_USE))), "the check sees nothing");
 }
 
 #[test]

@@ -280,7 +280,13 @@ impl Task<'_> {
             return used.and(files.sync().await.map(drop));
         }
         self.log(|| format!("closes {}", scene.file(object).name()));
-        used.and(visit.handle.close().await)?;
+        scene.file(object).old_closers.extend(self.client.is_old.then_some(self.author.life));
+        let closed = visit.handle.close().await;
+        let mut file = scene.file(object);
+        let own = file.old_closers.iter().position(|life| *life == self.author.life);
+        own.into_iter().for_each(|own| _ = file.old_closers.swap_remove(own));
+        drop(file);
+        used.and(closed)?;
         self.log(|| format!("has closed {}", scene.file(object).name()));
         visit
             .deferred
@@ -392,7 +398,9 @@ impl Task<'_> {
         let range: Range<u64> = offset..offset + data.len() as u64;
         let number = self.begin(visit, Effect::Write(range, value));
         visit.handle.write(offset, &data).await?;
-        match self.client.may_be_forgotten.get() {
+        let may_be_missed = self.file(visit).old_closers.iter().any(|life| *life != self.author.life);
+        self.file(visit).may_leak |= may_be_missed;
+        match self.client.may_be_forgotten.get() || may_be_missed {
             true => visit.deferred.borrow_mut().push(number),
             false => self.succeed(visit, number),
         }

@@ -77,13 +77,15 @@ pub(super) struct History {
     pub(super) removed: u64,
     /// A client whose use a crash may have forgotten has written to it. Bytes that it wrote after the removal stay.
     pub(super) may_leak: bool,
+    /// The lives of old clients that are closing it. They can miss a writer that comes and goes without a close.
+    pub(super) old_closers: Vec<u64>,
 }
 
 impl History {
     pub(super) fn new(name: String) -> Self {
         let author = Author { life: 0, writes_back: false };
         let empty = Change { effect: Effect::Cut(0), author, begun: 0, returned: 0, safe: 0, is_seen: false };
-        Self { name, changes: vec![empty], removed: NEVER, may_leak: false }
+        Self { name, changes: vec![empty], removed: NEVER, may_leak: false, old_closers: Vec::new() }
     }
 
     pub(super) fn name(&self) -> &str {
