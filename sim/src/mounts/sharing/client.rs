@@ -79,11 +79,21 @@ impl Client {
         Self::new(&self.scene, self.way, self.is_old)
     }
 
+    fn has_young_open(&self) -> bool {
+        let now = self.scene.sim.elapsed();
+        self.opened_at.iter().any(|at| at.get().is_none_or(|at| now < at + USE_STORED_AFTER))
+    }
+
+    /// It is frozen or cut off now. Only a lease keeps the file that a mount has just opened, and that lease may run out.
+    pub(super) fn note_silence(&self) {
+        if self.way != Way::Library && self.has_young_open() {
+            self.note_crash();
+        }
+    }
+
     /// An engine crashes now. A mount may begin a use at any time while its file is open.
     pub(super) fn note_crash(&self) {
-        let now = self.scene.sim.elapsed();
-        let is_young = self.opened_at.iter().any(|at| at.get().is_none_or(|at| now < at + USE_STORED_AFTER));
-        if self.opens.get() > 0 && (is_young || self.way != Way::Library) {
+        if self.opens.get() > 0 && (self.has_young_open() || self.way != Way::Library) {
             self.may_be_forgotten.set(true);
             let mut files = self.scene.files.borrow_mut();
             files.values_mut().for_each(|file| file.may_leak |= file.is_changed_by(self.life.get()));

@@ -200,10 +200,12 @@ impl Cast<'_> {
                 if time == EVICTING {
                     model.doom(life);
                 }
+                client.note_silence();
                 node.freeze(time);
                 sim.run_for(time)?;
             }
             2 => {
+                client.note_silence();
                 sim.partition(&node, &system.engines[rank]);
                 sim.run_for(self.some(HARMLESS_MAX))?;
                 sim.heal_all();
