@@ -173,7 +173,11 @@ impl Handle {
         match self {
             Self::Library(file) => file.write_at(offset, data).await,
             Self::Mount(mount, node) => {
-                assert_eq!(mount.write(node, offset, data).await?, data.len(), "the pool has room");
+                // After a short write the next one tells the reason.
+                let mut written = 0;
+                while written < data.len() {
+                    written += mount.write(node, offset + written as u64, &data[written..]).await?;
+                }
                 Ok(())
             }
         }
