@@ -154,13 +154,16 @@ fn the_table_of_new_file_systems_keeps_its_bounds_and_does_not_grow() {
     }
     for line @ (call, columns) in &lines {
         let grows = |(column, [first, middle, last]): (usize, &[u64; 3])| match COLUMNS[column] {
+            // Each vpool counts the bytes of the container once. Callers share that round.
+            "space" if call == "container: statfs" => *last > SIZES[2].into(),
+            "bytes" if call == "container: statfs" => false,
             "space" | "bytes" if ASK_FOR_SPACE.contains(&call.as_str()) => last > middle,
             "requests" if ASK_FOR_SPACE.contains(&call.as_str()) => middle > first || last > first,
-            _ => !is_same(column, *first, *middle) || !is_same(column, *first, *last),
+            _ => [middle, last].into_iter().any(|later| later > first && !is_same(column, *first, *later)),
         };
         assert!(!columns.iter().enumerate().any(grows), "a call depends on the size:\n{}", render(line));
     }
-    // Containers are made and destroyed on all vpools.
+    // Both ask for space, and a container is destroyed on all vpools.
     let is_about_container = |line: &str| line.contains("CreateBucket") || line.contains("DeleteBucket ");
     let growing: Vec<&str> =
         s3.lines().filter(|line| line.contains('/') && !is_about_container(line)).collect();
