@@ -59,9 +59,12 @@ fn key_of(request: &ObjectRequest<'_>) -> Option<Vec<u8>> {
     }
 }
 
-/// The armed keys of one vpool, each with the time of its arming: the young generation, and the old one.
+/// Armed keys, each with the time of its arming.
+type Generation = BTreeMap<Slot, (Vec<u8>, Time)>;
+
+/// The armed keys of one vpool: the young generation, and the old one.
 #[derive(Default)]
-pub(crate) struct Unread(RefCell<[BTreeMap<Slot, (Vec<u8>, Time)>; 2]>);
+pub(crate) struct Unread(RefCell<[Generation; 2]>);
 
 impl Unread {
     /// To be called in the step of each read of a document.
