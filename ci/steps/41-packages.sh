@@ -5,7 +5,10 @@ cd "$(dirname "$0")/../.."
 if [ "$(id -u)" != 0 ]; then echo "this check needs root" >&2 && exit 1; fi
 scripts/install.sh debootstrap systemd-container
 # Whatever is mounted here is gone with this process.
-if [ -z "${PACKAGES_APART:-}" ]; then PACKAGES_APART=1 exec unshare --mount ci/steps/41-packages.sh; fi
+# The guide and the packages both start an engine on the default port, so they take turns.
+if [ -z "${PACKAGES_APART:-}" ]; then
+    PACKAGES_APART=1 exec flock --close /run/lock/daos-default-port unshare --mount ci/steps/41-packages.sh
+fi
 folder=$(mktemp -d)
 root=$folder/root
 clean_up() {

@@ -7,7 +7,10 @@ cd "$(dirname "$0")/../.."
 if [ "$(id -u)" != 0 ]; then echo "this check needs root" >&2 && exit 1; fi
 programs=$(scripts/build.sh dev)
 # What the pages write to /etc, /srv, /var/tmp and ~ is gone with this process.
-if [ -z "${GUIDE_APART:-}" ]; then GUIDE_APART=1 exec unshare --mount --pid --fork --mount-proc --kill-child ci/steps/43-guide.sh; fi
+# The guide and the packages both start an engine on the default port, so they take turns.
+if [ -z "${GUIDE_APART:-}" ]; then
+    GUIDE_APART=1 exec flock --close /run/lock/daos-default-port unshare --mount --pid --fork --mount-proc --kill-child ci/steps/43-guide.sh
+fi
 pages=$(mktemp -d)
 trap 'rm -rf --one-file-system "$pages"' EXIT
 mkdir "$pages/programs"

@@ -292,10 +292,7 @@ impl Task<'_> {
         self.log(|| format!("closes {}", scene.file(object).name()));
         scene.file(object).old_closers.extend(self.client.is_old.then_some(self.author.life));
         let closed = visit.handle.close().await;
-        let mut file = scene.file(object);
-        let own = file.old_closers.iter().position(|life| *life == self.author.life);
-        own.into_iter().for_each(|own| _ = file.old_closers.swap_remove(own));
-        drop(file);
+        scene.file(object).note_closed(self.author.life);
         used.and(closed)?;
         self.log(|| format!("has closed {}", scene.file(object).name()));
         visit

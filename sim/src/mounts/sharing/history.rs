@@ -129,6 +129,13 @@ impl History {
         self.changes[number].effect = Effect::Write(range, value);
     }
 
+    /// A close has returned. Another task of the same life may still be closing.
+    pub(super) fn note_closed(&mut self, life: u64) {
+        if let Some(own) = self.old_closers.iter().position(|other| *other == life) {
+            self.old_closers.swap_remove(own);
+        }
+    }
+
     /// Whether this life has a change under way.
     pub(super) fn is_changed_by(&self, life: u64) -> bool {
         self.changes.iter().any(|change| change.author.life == life && change.returned == NEVER)
