@@ -9,7 +9,7 @@ COLOURS = ["#1f77b4", "#ff7f0e", "#2ca02c", "#d62728", "#9467bd", "#8c564b"]
 
 rows = [json.loads(line) for line in sys.stdin]
 sizes = [row["engines"] for row in rows]
-most = max(row[name]["messages"] for row in rows for name in NAMES)
+most = max(row[name]["leader_messages"] for row in rows for name in NAMES)
 decades = math.ceil(math.log10(most))
 
 def across(engines):
@@ -20,7 +20,7 @@ def up(messages):
     return HEIGHT - BOTTOM - math.log10(max(messages, 1)) / decades * (HEIGHT - TOP - BOTTOM)
 
 print(f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" font-family="sans-serif" font-size="12">')
-print(f'<rect width="{WIDTH}" height="{HEIGHT}" fill="white"/><text x="8" y="14">messages</text>')
+print(f'<rect width="{WIDTH}" height="{HEIGHT}" fill="white"/><text x="8" y="14">messages of the leader</text>')
 for decade in range(decades + 1):
     y = up(10 ** decade)
     print(f'<line x1="{LEFT}" x2="{WIDTH - RIGHT}" y1="{y:.1f}" y2="{y:.1f}" stroke="#ddd"/>')
@@ -28,10 +28,10 @@ for decade in range(decades + 1):
 for engines in sizes:
     print(f'<text x="{across(engines):.1f}" y="{HEIGHT - BOTTOM + 18}" text-anchor="middle">{engines:,}</text>')
 print(f'<text x="{(LEFT + WIDTH - RIGHT) / 2}" y="{HEIGHT - 8}" text-anchor="middle">engines</text>')
-ends = sorted(NAMES, key=lambda name: up(rows[-1][name]["messages"]))
+ends = sorted(NAMES, key=lambda name: up(rows[-1][name]["leader_messages"]))
 lowest = 0
 for name, colour in zip(ends, COLOURS):
-    points = [(across(row["engines"]), up(row[name]["messages"])) for row in rows]
+    points = [(across(row["engines"]), up(row[name]["leader_messages"])) for row in rows]
     line = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
     print(f'<polyline points="{line}" fill="none" stroke="{colour}" stroke-width="2"/>')
     lowest = max(lowest + 15, points[-1][1])
