@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from cluster import Engine
+from cluster import Engine, wait_until
 
 ALICE, MALLORY, PHYSICS = 61001, 61002, 62000
 MIB = 1 << 20
@@ -269,4 +269,5 @@ def test_a_quota_outlives_its_leader(cluster, folder):
     cluster.control("kill", cluster.json("dmg", "system", "leader-query")["leader"])
     assert not site.store(MALLORY, "3M", "first/more")
     site.run(MALLORY, "filesystem", "rm", "daos://tank/first/big")
-    assert site.store(MALLORY, "3M", "first/more")
+    # The engines free the data in the background, and its vpool may still be failing over.
+    wait_until("the quota has room", lambda: site.store(MALLORY, "3M", "first/more"), 30)
