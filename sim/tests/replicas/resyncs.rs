@@ -269,7 +269,13 @@ fn a_frame_that_was_never_acknowledged_does_not_stand_in_for_another() {
         let pair = Pair::new(0, defect);
         let (system, node) = (&pair.system, pair.system.sim.add_node(1));
         let service = system.client(&node.env(0));
-        let kv = system.sim.block_on(&node, async move |_| open(&service).await).expect("it ends");
+        let used = async move |_| {
+            let kv = open(&service).await;
+            // The vpool asks the leader for the handle, and the partition may cut it off from that.
+            kv.get(EPOCH_NOW, b"key").await.expect("an answer");
+            kv
+        };
+        let kv = system.sim.block_on(&node, used).expect("it ends");
         pair.put("second");
         system.run(Duration::from_millis(150));
         system.sim.partition(&system.engines[0], &system.engines[pair.secondary]);
