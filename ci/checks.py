@@ -83,6 +83,7 @@ FULL = [
     step("41-packages", Lane.WAITS),
     step("37-cluster", Lane.WAITS),
     step("43-guide", Lane.WAITS),
+    step("44-data-threads", Lane.WAITS),
     step("38-programs", Lane.WAITS),
     step("39-c-programs", Lane.WAITS),
     step("35-soak", Lane.WAITS),

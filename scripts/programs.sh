@@ -164,7 +164,9 @@ os.unlink("pieces")
 PYTHON
 echo "pieces: a block with 496 small changes read in three sizes, and compared"
 
-cat >"$folder/fsx.toml" <<'TOML'
+# Data threads take only large requests.
+if [ -n "${DAOS_DATA_THREADS:-}" ]; then printf 'flen = 3145728\n[opsize]\nmax = 524288\n' >"$folder/fsx.toml"; fi
+cat >>"$folder/fsx.toml" <<'TOML'
 [weights]
 close_open = 5
 invalidate = 2

@@ -107,6 +107,19 @@ class System:
             self.run("umount", "--lazy", point)
             detach_everywhere(point)
 
+    def afar(self) -> dict[str, str]:
+        """The environment of a client on a machine without an engine. It has root's key if the system needs one."""
+        system = json.loads((self.folder / "daos.json").read_text())
+        for target in (target for rank in system["ranks"] for target in rank["targets"]):
+            target["addresses"] = [address for address in target["addresses"] if not address.startswith("local")]
+        agent, key = self.folder.parent / "afar.json", self.folder.parent / "key"
+        agent.write_text(json.dumps(system))
+        if system.get("secured"):
+            key.touch(0o600)
+            key.write_text(self.json("dmg", "user", "add", "root")["key"])
+        environment = {name: value for name, value in self.environment.items() if name != "DAOS_DIR"}
+        return {**environment, "DAOS_AGENT_FILE": str(agent), "DAOS_KEY_FILE": str(key)}
+
     def logs(self) -> str:
         """The last lines of each engine's log."""
         files = sorted(self.folder.parent.glob(f"{self.folder.name}.log")) + sorted(self.folder.glob("*.log"))

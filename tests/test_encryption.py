@@ -1,6 +1,5 @@
 """What the network shows of files and of the status page. Each test has a network namespace with only its own processes."""
 
-import json
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -52,18 +51,6 @@ def start(node, engines, **keys):
     (node.parent / "text").write_bytes(TEXT)
 
 
-def from_afar(node):
-    """The environment of a client on a machine without an engine."""
-    system = json.loads((node.folder / "daos.json").read_text())
-    for target in (target for rank in system["ranks"] for target in rank["targets"]):
-        target["addresses"] = [address for address in target["addresses"] if not address.startswith("local")]
-    (node.parent / "afar.json").write_text(json.dumps(system))
-    (node.parent / "key").touch(0o600)
-    (node.parent / "key").write_text(node.json("dmg", "user", "add", "root")["key"])
-    environment = {name: value for name, value in node.environment.items() if name != "DAOS_DIR"}
-    return {**environment, "DAOS_AGENT_FILE": "afar.json", "DAOS_KEY_FILE": "key"}
-
-
 def shows_text(packets):
     assert len(packets) > len(TEXT), "the file has not crossed the network"
     return LINE in packets
@@ -78,7 +65,7 @@ def test_a_capture_holds_plain_text_only_without_encryption(node, keys):
 
     start(node, 3, **keys)
     node.run("daos", "container", "create", "tank", "encoded", "--type", "POSIX", "--file-oclass", "EC_2P1GX")
-    afar = from_afar(node)
+    afar = node.afar()
     seen = {
         # These clients use shared memory, so only engines use the network.
         "copies": copy_shows_text("text", "daos://tank/copied/near"),

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the heap and the binding to libpmem under AddressSanitizer: ci/steps/50-asan.sh [all | build]
+# Runs the heap, the binding to libpmem and the windows of memory under AddressSanitizer: ci/steps/50-asan.sh [all | build]
 #
-# Only they have unsafe code. The store's calls run on them under the same sanitizer while they are fuzzed (49-fuzz.sh). With
+# The rings and loans of data threads also run under ThreadSanitizer. The store's calls run on them under the same sanitizer while they are fuzzed (49-fuzz.sh). With
 # `all` the store's seeded tests do so too, which takes a quarter of an hour.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -14,12 +14,15 @@ export ASAN_OPTIONS=detect_leaks=0
 export RUSTFLAGS=-Zsanitizer=address
 # Five seeds of umem's crash test are one round of its lengths.
 export UMEM_CRASH_SEEDS=5 VOS_MODEL_RUNS=8 VOS_SPACE_ROUNDS=5 VOS_CRASH_RUNS=2
-heap=(cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-umem --lib --tests)
+heap=(cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-umem -p daos-memory --lib --tests)
 if [ "${1:-}" = build ]; then exec "${heap[@]}" --no-run; fi
 "${heap[@]}"
+# The standard library is not built with it, so the test harness must not use threads of its own.
+RUSTFLAGS="-Zsanitizer=thread -Cunsafe-allow-abi-mismatch=sanitizer" CARGO_TARGET_DIR=$CARGO_TARGET_DIR/threads \
+    cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-memory --lib -- --test-threads 1
 if [ "${1:-}" = all ]; then
     cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-vos --lib
     cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-vos --test store -- \
         model:: space:: corruption:: blocks:: crash_points::
 fi
-echo "under AddressSanitizer: no finding"
+echo "under AddressSanitizer and ThreadSanitizer: no finding"

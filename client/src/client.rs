@@ -27,13 +27,12 @@ use daos_xstream::{
     rpc::{Call, Endpoint, EndpointConfig, Opcode, Status},
 };
 use daos_xstream_local::LocalFabric;
-use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use uuid::Uuid;
 
 use crate::{
     ClientEnv, Container, DaosError, ObjectClass, System, class,
     env::{ClientClock, ClientRng},
-    key::secured,
+    key::Network,
 };
 
 /// Whether it is reached over shared memory.
@@ -110,19 +109,16 @@ impl Client<ClientEnv> {
         let rng = ClientRng::from_system()
             .map_err(|error| daos_xstream::FabricError::Failed(format!("no randomness: {error}")))?;
         let network = match engines.iter().flatten().find(|address| remote && !is_local(address)) {
-            Some(address) => {
-                let (now, random) = (clock.clone(), rng.clone());
-                let below =
-                    OfiFabric::open(OfiConfig::client_of(address.clone()), move || now.now(), random)?;
-                Some(secured(below, system, &clock, config.call_timeout)?)
-            }
+            Some(address) => Some(Network::open((system, address), (&clock, &rng), config.call_timeout)?),
             None if local => None,
             None => {
                 let what = "the engine offers no address of the fabric that was asked for";
                 return Err(daos_xstream::FabricError::Unreachable(what.to_owned()).into());
             }
         };
-        let env = ClientEnv::new(clock, rng, Pair::new(LocalFabric::client()?, "local", network));
+        let (network, fabric) = network.unzip();
+        let env = ClientEnv::new(clock, rng, Pair::new(LocalFabric::client()?, "local", fabric));
+        network.into_iter().for_each(|network| env.locals().insert(Rc::new(network)));
         let is_usable = |address: &Address| if is_local(address) { local } else { remote };
         let usable = |addresses: Vec<Address>| addresses.into_iter().filter(is_usable).collect();
         let near =

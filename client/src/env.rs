@@ -24,7 +24,8 @@ use std::{
 };
 
 use daos_xstream::{
-    Class, Clock, CoreId, Crowding, Env, Locals, NoMailbox, NoMedia, Pair, Park, Rng, Spawn, Time, WallTime,
+    Class, Clock, CoreId, Crowding, Env, FabricError, Locals, NoMailbox, NoMedia, Pair, Park, Rng, Spawn,
+    Time, WallTime,
 };
 use daos_xstream_local::{LocalFabric, wait_readable};
 use daos_xstream_ofi::OfiFabric;
@@ -56,6 +57,8 @@ pub struct ClientEnv(Rc<World>);
 
 struct World {
     crowding: Crowding,
+    /// See [`ClientEnv::idle_time`].
+    idle: Cell<Duration>,
     clock: ClientClock,
     rng: ClientRng,
     tasks: Tasks,
@@ -74,6 +77,7 @@ impl ClientEnv {
     pub(crate) fn new(clock: ClientClock, rng: ClientRng, fabric: ClientFabric) -> Self {
         Self(Rc::new(World {
             crowding: Crowding::default(),
+            idle: Cell::default(),
             clock,
             rng,
             tasks: Tasks::default(),
@@ -84,6 +88,18 @@ impl ClientEnv {
             fabric,
             widened: OnceCell::new(),
         }))
+    }
+
+    /// A world that reaches only the engines of this node.
+    pub(crate) fn without_network() -> Result<Self, FabricError> {
+        let rng = ClientRng::from_system()
+            .map_err(|error| FabricError::Failed(format!("no randomness: {error}")))?;
+        Ok(Self::new(ClientClock::default(), rng, Pair::new(LocalFabric::client()?, "local", None)))
+    }
+
+    /// For how long, in all, those who blocked have spun or slept without work.
+    pub(crate) fn idle_time(&self) -> Duration {
+        self.0.idle.get()
     }
 
     /// Gives a network to a world that has none.
@@ -138,7 +154,7 @@ impl ClientEnv {
         let world = &*self.0;
         let before = RUNS.replace(world.tasks.ready.bell.address());
         let _leave = Leave(&self.0.tasks.entered, before);
-        let (mut rounds, mut idle_since) = (0u32, None);
+        let (mut rounds, mut idle_since, mut looked) = (0u32, None, Time(0));
         loop {
             if done() {
                 return;
@@ -158,6 +174,10 @@ impl ClientEnv {
             if now >= deadline {
                 return;
             }
+            let before = std::mem::replace(&mut looked, now);
+            if idle_since.is_some() {
+                world.idle.update(|idle| idle + now.since(before));
+            }
             match idle_since {
                 None => idle_since = Some(now),
                 Some(since) if now.since(since) < SPIN && !world.crowding.is_crowded(now) => {
@@ -165,7 +185,9 @@ impl ClientEnv {
                 }
                 Some(since) if now.since(since) < SPIN_POLITELY && !world.crowding.is_crowded(now) => {
                     rustix::thread::sched_yield();
-                    world.crowding.record_yield(now, world.clock.now());
+                    looked = world.clock.now();
+                    world.crowding.record_yield(now, looked);
+                    world.idle.update(|idle| idle + looked.since(now));
                 }
                 Some(_) => {
                     let bell = &world.tasks.ready.bell;
@@ -205,6 +227,7 @@ impl ClientEnv {
             descriptors.extend(self.0.tasks.ready.bell.descriptor.as_ref().map(AsRawFd::as_raw_fd));
             descriptors.extend(self.0.watched.borrow().as_ref().map(AsRawFd::as_raw_fd));
             wait_readable(&descriptors, timeout);
+            self.0.idle.update(|idle| idle + self.0.clock.now().since(now));
         }
         fabric.unpark();
     }

@@ -6,12 +6,11 @@ use std::{env, fs::File, io::ErrorKind, os::unix::fs::PermissionsExt, path::Path
 
 use daos_types::input::Limit;
 use daos_xstream::{
-    Address, Clock, Env, FabricError, Pair,
+    Address, Clock, Env, FabricError,
     rpc::{Call, Endpoint, EndpointConfig, Status, system},
     timeout,
 };
-use daos_xstream_local::LocalFabric;
-use daos_xstream_ofi::OfiFabric;
+use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use daos_xstream_secure::{BulkEncryption, Keys, Secure, UserKey};
 
 use crate::{
@@ -36,19 +35,46 @@ enum Missing {
     Refused,
 }
 
-/// The network as this system wants it. Without a key file, a silent engine on this node is asked for as long as `patience`.
-pub fn secured(
-    below: OfiFabric,
-    system: &System,
-    clock: &ClientClock,
-    patience: Duration,
-) -> Result<Secure<OfiFabric>, DaosError> {
-    if !system.secured {
-        return Ok(Secure::open(below));
+/// How a client has opened its network. Its data threads do the same, without asking for a key again.
+#[derive(Clone)]
+pub struct Network {
+    toward: Address,
+    key: Option<UserKey>,
+}
+
+impl Network {
+    /// Opens the network as this system wants it. Without a key file, a silent engine on this node is asked for as long as `patience`.
+    pub fn open(
+        (system, toward): (&System, &Address),
+        (clock, rng): (&ClientClock, &ClientRng),
+        patience: Duration,
+    ) -> Result<(Self, Secure<OfiFabric>), DaosError> {
+        let below = endpoint_toward(toward, clock, rng)?;
+        let key = system.secured.then(|| obtain(system, clock, patience)).transpose()?;
+        let network = Self { toward: toward.clone(), key };
+        let fabric = network.guard(below, clock);
+        Ok((network, fabric))
     }
-    let (key, clock) = (obtain(system, clock, patience)?, clock.clone());
-    Ok(Secure::new(below, Keys::User(key), move || clock.now(), |_| None)
-        .with_bulk_encryption(BulkEncryption::Offered))
+
+    /// Opens another endpoint, for `env`.
+    pub fn open_for(&self, env: &ClientEnv) -> Result<Secure<OfiFabric>, FabricError> {
+        Ok(self.guard(endpoint_toward(&self.toward, env.clock(), env.rng())?, env.clock()))
+    }
+
+    fn guard(&self, below: OfiFabric, clock: &ClientClock) -> Secure<OfiFabric> {
+        let (Some(key), clock) = (self.key.clone(), clock.clone()) else { return Secure::open(below) };
+        Secure::new(below, Keys::User(key), move || clock.now(), |_| None)
+            .with_bulk_encryption(BulkEncryption::Offered)
+    }
+}
+
+fn endpoint_toward(
+    address: &Address,
+    clock: &ClientClock,
+    rng: &ClientRng,
+) -> Result<OfiFabric, FabricError> {
+    let clock = clock.clone();
+    OfiFabric::open(OfiConfig::client_of(address.clone()), move || clock.now(), rng.clone())
 }
 
 fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<UserKey, DaosError> {
@@ -82,10 +108,7 @@ fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<Us
 
 /// Asks an engine on this node.
 fn ask(address: &Address) -> Result<UserKey, Missing> {
-    let (Ok(fabric), Ok(rng)) = (LocalFabric::client(), ClientRng::from_system()) else {
-        return Err(Missing::Refused);
-    };
-    let env = ClientEnv::new(ClientClock::default(), rng, Pair::new(fabric, "local", None));
+    let env = ClientEnv::without_network().map_err(|_| Missing::Refused)?;
     let endpoint = Endpoint::new(&env, EndpointConfig::default());
     let asking = async {
         let peer = endpoint.connect(address).await.ok()?;

@@ -19,7 +19,7 @@
 //! ```
 //!
 //! Every call is a future. There are no threads: futures move forward while the caller is in [`Client::block_on`] or polls
-//! an [`EventQueue`]. The types are generic over the world; programs leave that to its default.
+//! an [`EventQueue`]. A program that moves much data can [ask for some](Client::use_data_threads). The types are generic over the world; programs leave that to its default.
 //!
 //! Many clients may change the same things: [`Kv::insert`] and [`Kv::replace`] do so only if nobody was faster.
 //! [`Container::transact`] does the same for several keys and objects at once.
@@ -37,6 +37,7 @@ mod client;
 pub mod compiled;
 mod container;
 pub mod copy;
+mod data_threads;
 
 mod env;
 mod error;
@@ -66,6 +67,7 @@ pub mod writers;
 pub use client::{Client, FabricChoice, Pool, random_uuid};
 pub use container::{At, Container};
 pub use daos_dsm::fault_domains::FaultDomains;
+pub use data_threads::DataThreads;
 pub use env::{ClientClock, ClientEnv, ClientFabric, ClientRng, Tasks};
 pub use error::DaosError;
 pub use event::{Event, EventQueue};

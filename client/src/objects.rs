@@ -353,7 +353,7 @@ impl<E: Env> Array<E> {
 
     /// Reads `length` bytes at `offset`; what holds no data is zero.
     ///
-    /// The result is the memory that the fabric has filled. A range that spans several cells is assembled with one copy.
+    /// The result is the memory that the fabric has filled.
     pub async fn read_bytes(
         &self,
         at: impl Into<At>,

@@ -9,6 +9,7 @@
 
 use std::ops::Range;
 
+use daos_dsm::rpc::object::REQUEST_DATA_BYTES_MAX;
 use daos_types::ObjectId;
 
 use crate::{
@@ -91,10 +92,10 @@ impl Striping {
         (self.shard_of_offset(0), shards as u32)
     }
 
-    /// The cells that `range` touches, in order; one piece if there is one shard.
+    /// The cells that `range` touches, in order. With one shard it is one piece, if a request can carry that.
     pub fn pieces(&self, range: Range<u64>) -> impl Iterator<Item = Piece> + use<> {
-        let (striping, is_whole) = (*self, self.shards == 1);
-        let mut start = range.start;
+        let is_whole = self.shards == 1 && range.end.saturating_sub(range.start) <= REQUEST_DATA_BYTES_MAX;
+        let (striping, mut start) = (*self, range.start);
         std::iter::from_fn(move || {
             if start >= range.end {
                 return None;
@@ -168,7 +169,10 @@ mod tests {
         let last: Vec<Piece> = striping.pieces(u64::MAX - 5..u64::MAX).collect();
         assert_eq!(last.len(), 1);
         assert_eq!(last[0].range, u64::MAX - 5..u64::MAX);
-        assert_eq!(self::striping("SX", 1, 1, 1 << 20).pieces(0..u64::MAX).count(), 1);
+        let lone = self::striping("SX", 1, 1, 1 << 20);
+        assert_eq!(lone.pieces(u64::MAX - REQUEST_DATA_BYTES_MAX..u64::MAX).count(), 1);
+        assert_eq!(lone.pieces(0..REQUEST_DATA_BYTES_MAX + 1).count(), 17);
+        assert_eq!(lone.shards_of(0..u64::MAX, 1), [0]);
     }
 
     #[test]

@@ -297,7 +297,7 @@ impl BlockRef {
     }
 
     /// Whether they lie on the far tier.
-    pub(crate) fn is_far(&self) -> bool {
+    pub fn is_far(&self) -> bool {
         FarPlace::of(self.position).is_some()
     }
 

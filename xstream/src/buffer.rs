@@ -1,61 +1,36 @@
 //! Memory that devices and fabrics may touch: aligned, and owned by whoever does the I/O.
 
-use std::{cell::RefCell, collections::VecDeque, fmt, ops::Range};
+use std::{fmt, ops::Range};
 
 use bytes::Bytes;
-use zerocopy::{FromZeros, Immutable, IntoBytes, KnownLayout};
+use daos_memory::{Blocks, LentBytes, Window};
+
+mod parts;
+mod spare;
+
+pub use parts::{Around, Sharing};
+pub use spare::free_idle_buffers;
 
 /// Alignment and unit of capacity of an [`IoBuffer`], and the unit of block media, in bytes.
 pub const BLOCK_BYTES: usize = 4096;
 
-#[derive(Clone, Copy, zerocopy::FromBytes, IntoBytes, Immutable, KnownLayout)]
-#[repr(C, align(4096))]
-struct Block([u8; BLOCK_BYTES]);
+const _: () = assert!(BLOCK_BYTES == daos_memory::BLOCK_BYTES);
 
 /// A run of bytes on 4 KiB-aligned memory, fit for O_DIRECT and for remote memory access.
 ///
 /// It is moved into an I/O call and comes back with the result. Its address never changes while it lives.
 ///
 /// The exception is a buffer made from [`Bytes`], which shares their memory and need not be aligned. The first
-/// [`as_mut_slice`](Self::as_mut_slice) gives it an aligned copy.
+/// [`as_mut_slice`](Self::as_mut_slice) gives it an aligned copy. Lent memory and [parts](Self::split_off) need not be aligned either.
 pub struct IoBuffer {
     memory: Memory,
     length: usize,
 }
 
 enum Memory {
-    Own(Vec<Block>),
-    Shared(Bytes),
-}
-
-/// Buffers of one block are kept apart, at most so many: aligned memory is slow to get from the allocator.
-const SPARE_SINGLES_MAX: usize = 256;
-/// Buffers between one block and this size are rare.
-const SPARE_BLOCKS_MIN: usize = 4;
-/// Blocks that a thread keeps for buffers to come: 16 MiB.
-const SPARE_BLOCKS_MAX: usize = 4096;
-
-/// The memory of dropped buffers, for those to come: fresh memory of this size costs a page fault for each block, which is
-/// more than filling it takes.
-#[derive(Default)]
-struct Spare {
-    runs: VecDeque<Vec<Block>>,
-    blocks: usize,
-    /// So many of the first runs have not been used since the last [`free_idle_buffers`].
-    idle: usize,
-    singles: Vec<Vec<Block>>,
-}
-
-thread_local! {
-    static SPARE: RefCell<Spare> = RefCell::default();
-}
-
-/// Frees the memory that this thread keeps for buffers to come, if no buffer has used it since the last call.
-pub fn free_idle_buffers() {
-    SPARE.with_borrow_mut(|spare| {
-        spare.blocks -= spare.runs.drain(..spare.idle).map(|run| run.len()).sum::<usize>();
-        spare.idle = spare.runs.len();
-    });
+    Own(Blocks),
+    Window(Window),
+    Shared { bytes: Bytes, is_lent: bool },
 }
 
 /// Whether all bytes are zero. It is as fast as memory is read.
@@ -69,20 +44,7 @@ impl IoBuffer {
     /// passed through an earlier buffer.
     #[inline]
     pub fn for_overwrite(length: usize) -> Self {
-        let wanted = length.div_ceil(BLOCK_BYTES);
-        let spare = SPARE.try_with(|spare| {
-            let spare = &mut *spare.borrow_mut();
-            if wanted == 1 {
-                return spare.singles.pop();
-            }
-            // The one that was dropped last is the one most likely to be in the cache.
-            let place = spare.runs.iter().rposition(|run| (wanted..=2 * wanted).contains(&run.len()))?;
-            let run = spare.runs.remove(place)?;
-            spare.blocks -= run.len();
-            spare.idle -= usize::from(place < spare.idle);
-            Some(run)
-        });
-        match spare.ok().flatten() {
+        match spare::take(length.div_ceil(BLOCK_BYTES)) {
             Some(blocks) => Self { memory: Memory::Own(blocks), length },
             None => Self::zeroed(length),
         }
@@ -90,9 +52,7 @@ impl IoBuffer {
 
     /// A buffer of `length` zero bytes; its capacity is rounded up to whole blocks.
     pub fn zeroed(length: usize) -> Self {
-        // In place: made one by one, blocks would be copied. Aligned memory is cleared at once, not when it is touched.
-        let blocks = Block::new_vec_zeroed(length.div_ceil(BLOCK_BYTES)).expect("memory for an I/O buffer");
-        Self { memory: Memory::Own(blocks), length }
+        Self { memory: Memory::Own(Blocks::zeroed(length.div_ceil(BLOCK_BYTES))), length }
     }
 
     /// A buffer with a copy of `bytes`.
@@ -110,8 +70,8 @@ impl IoBuffer {
     pub fn part(&self, range: Range<usize>) -> Self {
         let part = &self.as_slice()[range];
         match &self.memory {
-            Memory::Own(_) => Self::copy_of(part),
-            Memory::Shared(bytes) => bytes.slice_ref(part).into(),
+            Memory::Own(_) | Memory::Window(_) => Self::copy_of(part),
+            Memory::Shared { bytes, is_lent } => Self::shared(bytes.slice_ref(part), *is_lent),
         }
     }
 
@@ -135,6 +95,39 @@ impl IoBuffer {
         buffer
     }
 
+    /// A buffer with bytes that a program has lent for one call.
+    #[doc(hidden)]
+    pub fn lent_bytes(bytes: LentBytes) -> Self {
+        Self::shared(Bytes::from_owner(bytes), true)
+    }
+
+    /// A buffer that is this window.
+    #[doc(hidden)]
+    pub fn of_window(window: Window) -> Self {
+        Self { length: window.as_slice().len(), memory: Memory::Window(window) }
+    }
+
+    fn shared(bytes: Bytes, is_lent: bool) -> Self {
+        Self { length: bytes.len(), memory: Memory::Shared { bytes, is_lent } }
+    }
+
+    /// Whether a call waits until this memory is dropped. A fabric must not keep it for a peer that may still touch it.
+    pub fn is_lent(&self) -> bool {
+        match &self.memory {
+            Memory::Own(_) => false,
+            Memory::Window(window) => window.is_lent(),
+            Memory::Shared { is_lent, .. } => *is_lent,
+        }
+    }
+
+    /// For a buffer with memory of its own: a number that only this memory has, also when a later buffer uses it again.
+    pub fn memory_serial(&self) -> Option<u64> {
+        match &self.memory {
+            Memory::Own(blocks) => Some(blocks.serial()),
+            _ => None,
+        }
+    }
+
     /// Bytes in use.
     pub fn len(&self) -> usize {
         self.length
@@ -145,7 +138,7 @@ impl IoBuffer {
         self.length == 0
     }
 
-    /// Bytes that fit without moving: a multiple of [`BLOCK_BYTES`], unless the memory is shared.
+    /// Bytes that fit without moving: a multiple of [`BLOCK_BYTES`], unless the memory is shared, lent or a part.
     pub fn capacity(&self) -> usize {
         self.memory.bytes().len()
     }
@@ -167,12 +160,15 @@ impl IoBuffer {
 
     /// The bytes in use, writable.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
-        if let Memory::Shared(bytes) = &self.memory {
+        if let Memory::Shared { bytes, .. } = &self.memory {
             let mut own = Self::copy_of(bytes);
             std::mem::swap(&mut self.memory, &mut own.memory);
         }
-        let Memory::Own(blocks) = &mut self.memory else { unreachable!("shared memory was just copied") };
-        &mut blocks.as_mut_bytes()[..self.length]
+        match &mut self.memory {
+            Memory::Own(blocks) => &mut blocks.as_mut_slice()[..self.length],
+            Memory::Window(window) => &mut window.as_mut_slice()[..self.length],
+            Memory::Shared { .. } => unreachable!("shared memory was just copied"),
+        }
     }
 
     /// Part of the bytes in use; `None` if it does not lie within them.
@@ -185,8 +181,9 @@ impl Memory {
     #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
-            Self::Own(blocks) => blocks.as_bytes(),
-            Self::Shared(bytes) => bytes,
+            Self::Own(blocks) => blocks.as_slice(),
+            Self::Window(window) => window.as_slice(),
+            Self::Shared { bytes, .. } => bytes,
         }
     }
 }
@@ -200,7 +197,7 @@ impl AsRef<[u8]> for IoBuffer {
 /// Shares the memory, without a copy.
 impl From<Bytes> for IoBuffer {
     fn from(bytes: Bytes) -> Self {
-        Self { length: bytes.len(), memory: Memory::Shared(bytes) }
+        Self::shared(bytes, false)
     }
 }
 
@@ -208,33 +205,16 @@ impl From<Bytes> for IoBuffer {
 impl From<IoBuffer> for Bytes {
     fn from(buffer: IoBuffer) -> Self {
         match &buffer.memory {
-            Memory::Own(_) => Self::from_owner(buffer),
-            Memory::Shared(bytes) => bytes.slice(..buffer.length),
+            Memory::Own(_) | Memory::Window(_) => Self::from_owner(buffer),
+            Memory::Shared { bytes, .. } => bytes.slice(..buffer.length),
         }
     }
 }
 
 impl Drop for IoBuffer {
     fn drop(&mut self) {
-        let Memory::Own(blocks) = &mut self.memory else { return };
-        let run = std::mem::take(blocks);
-        if run.len() == 1 {
-            let _ = SPARE.try_with(|spare| {
-                let singles = &mut spare.borrow_mut().singles;
-                singles.extend((singles.len() < SPARE_SINGLES_MAX).then_some(run));
-            });
-        } else if (SPARE_BLOCKS_MIN..=SPARE_BLOCKS_MAX).contains(&run.len()) {
-            // A thread that is ending keeps nothing any more.
-            let _ = SPARE.try_with(|spare| {
-                let spare = &mut *spare.borrow_mut();
-                spare.blocks += run.len();
-                spare.runs.push_back(run);
-                // Those that nobody has asked for the longest make room.
-                while spare.blocks > SPARE_BLOCKS_MAX {
-                    spare.blocks -= spare.runs.pop_front().map_or(0, |run| run.len());
-                    spare.idle = spare.idle.saturating_sub(1);
-                }
-            });
+        if let Memory::Own(blocks) = &mut self.memory {
+            spare::keep(std::mem::take(blocks));
         }
     }
 }
@@ -248,39 +228,6 @@ impl fmt::Debug for IoBuffer {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn memory_is_used_again_and_only_within_bounds() {
-        let large = IoBuffer::zeroed(1 << 20);
-        let address = large.as_slice().as_ptr();
-        drop(large);
-        let again = IoBuffer::for_overwrite((1 << 20) - 5);
-        assert_eq!((again.as_slice().as_ptr(), again.len()), (address, (1 << 20) - 5));
-        let other = IoBuffer::for_overwrite(1 << 20);
-        assert_ne!(other.as_slice().as_ptr(), address);
-        drop(again);
-        // Much larger than wanted: kept for somebody who needs it.
-        assert_ne!(IoBuffer::for_overwrite(8192).as_slice().as_ptr(), address);
-        let many: Vec<_> = (0..32).map(|_| IoBuffer::zeroed(1 << 20)).collect();
-        drop(many);
-        SPARE.with_borrow(|spare| {
-            assert_eq!(spare.blocks, spare.runs.iter().map(Vec::len).sum::<usize>());
-            assert!(spare.blocks <= SPARE_BLOCKS_MAX);
-        });
-    }
-
-    #[test]
-    fn only_memory_that_nobody_uses_is_freed() {
-        let kept = || SPARE.with_borrow(|spare| spare.blocks * BLOCK_BYTES);
-        drop([IoBuffer::zeroed(1 << 20), IoBuffer::zeroed(1 << 16)]);
-        free_idle_buffers();
-        assert_eq!(kept(), (1 << 20) + (1 << 16));
-        drop(IoBuffer::for_overwrite(1 << 16));
-        free_idle_buffers();
-        assert_eq!(kept(), 1 << 16);
-        free_idle_buffers();
-        assert_eq!(kept(), 0);
-    }
 
     #[test]
     fn bytes_are_shared_until_they_are_written() {

@@ -184,6 +184,20 @@ pub trait Fabric: 'static {
         access: Access,
     ) -> Result<Self::Exposed, (IoBuffer, FabricError)>;
 
+    /// Exposes `length` bytes of the fabric's own memory for ciphertext, after `fill` has had them. `None`: it keeps no such memory.
+    ///
+    /// The memory stays registered afterwards, so any peer may read or change it at any time. Its withdrawal returns an empty buffer.
+    #[doc(hidden)]
+    fn expose_ciphertext(
+        &self,
+        peer: PeerId,
+        (length, access): (usize, Access),
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Option<Result<Self::Exposed, FabricError>> {
+        let _ = (peer, length, access, fill);
+        None
+    }
+
     /// The name of an exposed buffer, to be sent in a request.
     fn remote(&self, exposed: &Self::Exposed) -> RemoteBuffer;
 

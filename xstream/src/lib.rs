@@ -46,7 +46,7 @@ mod time;
 mod volume;
 
 pub use absent::{NoFabric, NoFile, NoMailbox, NoMedia};
-pub use buffer::{BLOCK_BYTES, IoBuffer, free_idle_buffers, is_zero};
+pub use buffer::{Around, BLOCK_BYTES, IoBuffer, Sharing, free_idle_buffers, is_zero};
 pub use bug::{Bug, Defect};
 pub use combine::{Either, Elapsed, both, join_all, race, spawn_joined, submit_to, timeout};
 pub use commit::FileCommit;
@@ -64,6 +64,8 @@ pub use pair::Pair;
 pub use park::Park;
 pub use payload::{Bytes, Commit, Payload};
 pub use random::SplitMix64;
+#[doc(hidden)]
+pub use returns::Returns;
 pub use task::{Class, Rng, Spawn};
 pub use time::{Clock, Time, WallTime};
 pub use volume::{CLUSTER_BYTES, Mounted, MountedFile, Outcome, Transfer, Volume, VolumeFile};

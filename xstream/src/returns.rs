@@ -17,14 +17,14 @@ pub(crate) type Parcel = Box<dyn Any>;
 
 /// Results that this xstream waits for, by number.
 #[derive(Default)]
-pub(crate) struct Returns {
+pub struct Returns {
     next: Cell<u64>,
     expected: RefCell<BTreeMap<u64, Sender<Parcel>>>,
 }
 
 impl Returns {
     /// This xstream's table.
-    pub(crate) fn of<E: Env>(env: &E) -> Rc<Self> {
+    pub fn of<E: Env>(env: &E) -> Rc<Self> {
         env.locals().get::<Self>().unwrap_or_else(|| {
             let table = Rc::new(Self::default());
             env.locals().insert(table.clone());
@@ -33,7 +33,7 @@ impl Returns {
     }
 
     /// A number that is not in use, and the place where its result will be.
-    pub(crate) fn expect(&self) -> (u64, Receiver<Parcel>) {
+    pub fn expect(&self) -> (u64, Receiver<Parcel>) {
         let number = self.next.get();
         self.next.set(number + 1);
         let (sender, receiver) = oneshot();
@@ -48,7 +48,7 @@ impl Returns {
     }
 
     /// Brings a result. One that nobody waits for any more is dropped.
-    pub(crate) fn deliver(&self, number: u64, result: Parcel) {
+    pub fn deliver(&self, number: u64, result: Parcel) {
         let sender = self.expected.borrow_mut().remove(&number);
         if let Some(sender) = sender {
             sender.send(result);

@@ -3,6 +3,8 @@
 //! # Invariants
 //!
 //! * A read is short only where the file ends: callers go on as if they had everything.
+//! * A read leaves the caller's memory beyond the end alone. The exception is a file that another process has cut since the last read:
+//!   then the memory between its new end and its old one may become zero.
 //! * A write that succeeds has written everything. One that is refused leaves a prefix of each contiguous range, and no gap within it.
 
 use std::{
@@ -10,7 +12,7 @@ use std::{
     rc::Rc,
 };
 
-use daos::{IoBuffer, fs::SetAttributes};
+use daos::fs::SetAttributes;
 
 use crate::{
     calls::{begin, wait},
@@ -40,11 +42,8 @@ unsafe fn read(
         Ok(async move |world: Rc<World>| {
             let file = world.get::<Entry>(entry)?.file()?;
             let one = async |range: Range, memory: &Memory| {
-                let room = IoBuffer::for_overwrite(range.length as usize);
-                let (data, bytes) = file.read(range.offset, room).await;
-                let bytes = bytes?;
-                memory.write(&data.as_slice()[..bytes]);
-                Ok(bytes)
+                let is_within = range.offset + range.length <= file.size_seen();
+                Ok(memory.fill(is_within, async |room| file.read(range.offset, room).await).await?)
             };
             read.set(transfer.run(one).await?);
             Ok(())

@@ -9,7 +9,6 @@ use std::{
     collections::BTreeMap,
     ffi::c_int,
     io::{self, Write},
-    mem,
     path::Path,
     ptr,
     sync::{
@@ -17,12 +16,13 @@ use std::{
         atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, Ordering},
         mpsc::{RecvTimeoutError, Sender, channel},
     },
-    thread::{self, JoinHandle},
+    thread::JoinHandle,
     time::Duration,
 };
 
-use daos::{Client, FabricChoice, System};
+use daos::{Client, DataThreads, FabricChoice, System};
 use daos_threads::Threads;
+use daos_xstream_local::spawn_without_signals;
 
 use crate::{
     calls::guarded,
@@ -197,12 +197,15 @@ fn start_for(state: &mut State, system: System) -> Result<System, Fault> {
             return Err(Fault::NOTSUPPORTED);
         }
         None => {
-            let config = daos::client_config(None).inspect_err(|error| {
+            let settings =
+                daos::client_config(None).and_then(|config| Ok((config, DataThreads::from_environment()?)));
+            let (config, data_threads) = settings.inspect_err(|error| {
                 // The number alone would blame the arguments of the call.
                 let _ = writeln!(io::stderr(), "daos: {error}");
             })?;
             let client = Client::connect_with(&system, FabricChoice::Nearest, config)?;
             let threads = Threads::new(client.clone(), World::new(client));
+            threads.use_data_threads(data_threads);
             let hello = Hello::begin(&threads)?;
             state.running = Some(Running { threads, system: system.clone(), hello });
         }
@@ -214,15 +217,7 @@ impl Hello {
     fn begin(threads: &Threads<World>) -> Result<Self, Fault> {
         let (end, ended) = channel();
         let threads = threads.clone();
-        // Signals are for threads of the program.
-        // SAFETY: both are sets of signals, which these functions fill.
-        let mask = unsafe {
-            let (mut all, mut mask) = (mem::zeroed(), mem::zeroed());
-            libc::sigfillset(&mut all);
-            libc::pthread_sigmask(libc::SIG_SETMASK, &all, &mut mask);
-            mask
-        };
-        let begun = thread::Builder::new().name("daos-hello".to_owned()).spawn(move || {
+        let begun = spawn_without_signals("daos-hello".to_owned(), move || {
             while ended.recv_timeout(HELLO_EVERY) == Err(RecvTimeoutError::Timeout) {
                 let is_said = Arc::new(AtomicBool::new(false));
                 let (said, waker) = (is_said.clone(), threads.clone());
@@ -235,8 +230,6 @@ impl Hello {
                 threads.work_for(HELLO_FOR, || is_said.load(Ordering::Acquire));
             }
         });
-        // SAFETY: it is the mask that was there.
-        unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &mask, ptr::null_mut()) };
         Ok(Self { end: Some(end), thread: Some(begun.map_err(|_| Fault::NOMEM)?) })
     }
 }

@@ -3,8 +3,12 @@
 use std::{
     borrow::Cow,
     ffi::{CStr, c_char, c_void},
+    ptr::NonNull,
     slice,
 };
+
+use daos::IoBuffer;
+use daos_memory::Loan;
 
 use crate::fault::Fault;
 
@@ -12,6 +16,9 @@ use crate::fault::Fault;
 const KEY_BYTES_MAX: usize = 64 << 10;
 /// The longest key that is stored. A page of a listing holds its last key twice, and has 16 KiB.
 const NEW_KEY_BYTES_MAX: usize = 8000;
+
+/// Less memory is copied, which costs no more than its loan.
+const LENT_BYTES_MIN: usize = 64 << 10;
 
 /// `d_iov_t`.
 #[derive(Clone, Copy)]
@@ -220,6 +227,25 @@ impl Room {
     }
 }
 
+/// A loan of the caller's memory. If a panic would end the call while a data thread has that memory, the process ends instead.
+struct Outstanding(Option<Loan>);
+
+impl Outstanding {
+    async fn end(self) {
+        if let Some(loan) = &self.0 {
+            loan.ended().await;
+        }
+    }
+}
+
+impl Drop for Outstanding {
+    fn drop(&mut self) {
+        if std::thread::panicking() && self.0.as_ref().is_some_and(|loan| !loan.has_ended()) {
+            std::process::abort();
+        }
+    }
+}
+
 /// Memory that a call reads from or writes to: pieces, from the first byte to the last.
 pub struct Memory(Vec<(*mut u8, usize)>);
 
@@ -325,6 +351,76 @@ impl Memory {
             Self(part)
         };
         lengths.into_iter().map(&mut part).collect()
+    }
+
+    /// The one piece that several memories are together, if they are one and it is worth lending.
+    fn piece_to_lend<'a>(memories: impl IntoIterator<Item = &'a Self>) -> Option<(NonNull<u8>, usize)> {
+        let mut pieces = memories.into_iter().flat_map(|memory| &memory.0);
+        let (start, first) = *pieces.next()?;
+        let length = pieces.try_fold(first, |sum, (next, length)| {
+            (start.wrapping_add(sum) == *next).then_some(sum + length)
+        })?;
+        NonNull::new(start).filter(|_| length >= LENT_BYTES_MIN).map(|start| (start, length))
+    }
+
+    /// Runs `write` on the bytes of several memories, in a row. They are copied only if they are small or scattered.
+    pub async fn as_data<'a, T>(
+        memories: impl IntoIterator<Item = &'a Self> + Clone,
+        write: impl AsyncFnOnce(IoBuffer) -> T,
+    ) -> T {
+        let (loan, data) = match Self::piece_to_lend(memories.clone()) {
+            Some((start, length)) => {
+                // SAFETY: the caller leaves the bytes alone until the call is done, which waits for the loan.
+                let (loan, bytes) = unsafe { Loan::of_bytes(start, length) };
+                (Some(loan), IoBuffer::lent_bytes(bytes))
+            }
+            None => {
+                let mut data = IoBuffer::for_overwrite(
+                    memories.clone().into_iter().map(Self::length).sum::<u64>() as usize,
+                );
+                let mut rest = data.as_mut_slice();
+                for memory in memories {
+                    memory.read(
+                        rest.split_off_mut(..memory.length() as usize).expect("there is room for each"),
+                    );
+                }
+                (None, data)
+            }
+        };
+        let outstanding = Outstanding(loan);
+        let result = write(data).await;
+        outstanding.end().await;
+        result
+    }
+
+    /// Has `read` fill it, which says how many bytes count. It gets the memory itself if that is allowed, large and in one piece.
+    ///
+    /// Lent memory is zero beyond those bytes, and after an error: it may have held bytes that were not verified.
+    pub async fn fill<E>(
+        &self,
+        may_lend: bool,
+        read: impl AsyncFnOnce(IoBuffer) -> (IoBuffer, Result<usize, E>),
+    ) -> Result<usize, E> {
+        let piece = Self::piece_to_lend([self]).filter(|_| may_lend);
+        let (loan, room) = match piece {
+            Some((start, length)) => {
+                // SAFETY: the caller leaves the room alone until the call is done, which waits for the loan.
+                let (loan, window) = unsafe { Loan::of_room(start, length) };
+                (Some(loan), IoBuffer::of_window(window))
+            }
+            None => (None, IoBuffer::for_overwrite(self.length() as usize)),
+        };
+        let outstanding = Outstanding(loan);
+        let (room, result) = read(room).await;
+        let copy = (!room.is_lent()).then_some(room);
+        outstanding.end().await;
+        match (&result, copy, piece) {
+            (Ok(bytes), Some(copy), _) => self.write(&copy.as_slice()[..*bytes]),
+            // SAFETY: the caller has so much room there, and the loan has ended.
+            (Err(_), _, Some((start, length))) => unsafe { start.write_bytes(0, length) },
+            _ => {}
+        }
+        result
     }
 
     /// Copies what it holds; `to` is as long.

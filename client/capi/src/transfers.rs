@@ -100,15 +100,8 @@ impl Transfer {
             loop {
                 let Some(run) = next.borrow_mut().next() else { return Ok(()) };
                 for parts in run.chunks(PARTS_AT_ONCE / workers) {
-                    let mut data =
-                        IoBuffer::for_overwrite(parts.iter().map(|(range, _)| range.length as usize).sum());
-                    let mut rest = data.as_mut_slice();
-                    for (range, memory) in parts {
-                        let place;
-                        (place, rest) = rest.split_at_mut(range.length as usize);
-                        memory.read(place);
-                    }
-                    write(parts[0].0.offset, data).await?;
+                    let memories = parts.iter().map(|(_, memory)| memory);
+                    Memory::as_data(memories, async |data| write(parts[0].0.offset, data).await).await?;
                 }
             }
         };

@@ -12,6 +12,7 @@ use crate::{
     arguments::FOR_EVER,
     errors::Refused,
     fuse::abi::{Attr, AttrOut, EntryOut},
+    mappings::Transfer,
     nodes::{Access, Entry},
     tree::Tree,
 };
@@ -25,9 +26,18 @@ pub type Outcome = Result<Reply, Refused>;
 #[derive(Default)]
 pub struct Reply {
     pub body: Bytes,
+    /// In place of a body: bytes of a file.
+    pub data: Option<Data>,
     /// One lookup of each of these nodes.
     pub lookups: Vec<u64>,
     pub opened: Option<Opened>,
+}
+
+/// The answer to a read.
+pub struct Data {
+    pub parts: Vec<Bytes>,
+    /// Direct writes of these bytes wait until the kernel has them.
+    pub _transfer: Option<Transfer>,
 }
 
 pub enum Opened {

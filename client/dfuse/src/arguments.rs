@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Parser;
-use daos::Epoch;
+use daos::{DataThreads, Epoch};
 use daos_program::{durations::seconds_within, output::Failure, system::SystemArguments};
 
 /// Mount the files of a DAOS container.
@@ -54,6 +54,10 @@ pub struct Dfuse {
     /// in any case as long as nobody else changes them.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = seconds_within(0..=u64::MAX))]
     cache: u64,
+    /// Threads for checksums, copies and encryption of large reads and writes: a number up to 64, or `auto`. With `auto` they start when
+    /// the mount's own thread is the limit. [env: DAOS_DATA_THREADS] [default: auto]
+    #[arg(long, value_name = "COUNT")]
+    data_threads: Option<DataThreads>,
     /// As without `--cache`.
     #[arg(long, hide = true, conflicts_with = "cache")]
     disable_caching: bool,
@@ -111,6 +115,8 @@ pub struct Mount {
     pub timeout: Duration,
     /// How long the kernel may believe what it has heard.
     pub believed: Duration,
+    /// `None`: as the environment says.
+    pub data_threads: Option<DataThreads>,
     /// Folder of a development engine, if an option names it.
     pub directory: Option<PathBuf>,
     /// `mount` has started this, maybe because the machine starts.
@@ -152,6 +158,7 @@ impl Dfuse {
             is_remount: false,
             timeout: Duration::from_secs(self.timeout),
             believed: Duration::from_secs(self.cache),
+            data_threads: self.data_threads,
             directory: None,
             is_from_table: !self.options.is_empty(),
             options: Vec::new(),
@@ -198,6 +205,9 @@ impl Mount {
             Some(("at", time)) => self.moment = Some(Moment::Time(time.to_owned())),
             Some(("timeout", seconds)) => self.timeout = length(seconds)?,
             Some(("cache", seconds)) => self.believed = length(seconds)?,
+            Some(("data-threads", count)) => {
+                self.data_threads = Some(count.parse().map_err(|why| wrong(format!("{option:?}: {why}")))?);
+            }
             Some(("dir", directory)) => self.directory = Some(directory.into()),
             // What programs that read the table of mounts keep there.
             // The kernel's own, which `mount` repeats in a remount.
@@ -253,6 +263,14 @@ mod tests {
     fn a_timeout_of_zero_is_refused() {
         assert!(mount("a/b /m --timeout 0").is_err() && mount("a/b /m -o timeout=0").is_err());
         assert!(mount("a/b /m --timeout 1").is_ok());
+    }
+
+    #[test]
+    fn data_threads_are_a_flag_and_an_option() {
+        let threads = |line| mount(line).map(|mount| mount.data_threads).ok();
+        assert_eq!(threads("a/b /m --data-threads 3"), Some(Some(DataThreads::Fixed(3))));
+        assert_eq!(threads("a/b /m -o data-threads=auto"), Some(Some(DataThreads::Automatic)));
+        assert_eq!([threads("a/b /m"), threads("a/b /m -o data-threads=65")], [Some(None), None]);
     }
 
     #[test]

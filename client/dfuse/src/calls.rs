@@ -8,7 +8,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use daos::ClientClock;
+use daos::{Bytes, ClientClock};
 use daos_xstream::{Clock, Time, sync::Notify, timeout};
 
 use crate::{
@@ -73,6 +73,11 @@ impl Call {
 
     pub fn arguments(&self) -> Arguments<'_> {
         self.request.arguments()
+    }
+
+    /// See [`Request::share`].
+    pub fn share(&self, part: &[u8]) -> Bytes {
+        self.request.share(part)
     }
 
     /// Restarts the time-out.

@@ -6,7 +6,7 @@ use daos::{FsError, fs::Seek};
 use rustix::fs::{FallocateFlags, OFlags};
 
 use crate::{
-    answers::{Outcome, Reply},
+    answers::{Data, Outcome, Reply},
     calls::Call,
     errors::{EINVAL, EIO, ENOSPC, ENXIO, EOPNOTSUPP, EPERM, ESTALE},
     files::OpenFile,
@@ -35,7 +35,8 @@ pub async fn read(tree: &Tree, call: &Call) -> Outcome {
     } else {
         None
     };
-    Ok(Reply::bytes(file.fs().read(&file.node, asked.offset, asked.size as usize).await?))
+    let parts = file.fs().read_parts(&file.node, asked.offset, asked.size as usize).await?;
+    Ok(Reply { data: Some(Data { parts, _transfer }), ..Reply::default() })
 }
 
 pub async fn write(tree: &Tree, call: &Call) -> Outcome {
@@ -62,7 +63,7 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
     let written = match appends {
         false if is_mapped => Box::pin(write_back(tree, &file, &asked, data)).await,
         true => file.fs().append(&file.node, data).await,
-        false => file.fs().write(&file.node, asked.offset, data).await,
+        false => file.fs().write_bytes(&file.node, asked.offset, call.share(data)).await,
     };
     entry.pages.distrust();
     let size = written? as u32;

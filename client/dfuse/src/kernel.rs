@@ -5,7 +5,6 @@ use std::{
     collections::HashMap,
     future::poll_fn,
     io,
-    os::fd::AsFd,
     pin::{Pin, pin},
     rc::Rc,
     task::Poll,
@@ -20,16 +19,17 @@ use crate::{
     attributes,
     calls::Call,
     data,
-    errors::{EIO, ENOSYS, ESTALE},
+    errors::{EAGAIN, EIO, ENOSYS, ESTALE, Refused},
     files, flags,
     fuse::{
-        Device, Malformed, Received, Request,
+        Malformed, Received, Request,
         abi::{ForgetOne, opcode},
     },
     listing, locks,
     log::warn,
     making, names, nfs,
     nodes::ROOT,
+    relay::Relay,
     space,
     tree::Tree,
     xattrs,
@@ -37,7 +37,7 @@ use crate::{
 
 /// The kernel's side of a mount.
 pub struct Kernel {
-    device: Device,
+    relay: Rc<Relay>,
     tree: Rc<Tree>,
     /// How long a request may take.
     patience: Duration,
@@ -56,11 +56,9 @@ pub struct Kernel {
 
 impl Kernel {
     /// Serves the device whenever the client runs.
-    pub fn serve(device: Device, tree: Rc<Tree>, patience: Duration) -> io::Result<Rc<Self>> {
-        let env = tree.env.clone();
-        env.wake_on(Some(device.as_fd().try_clone_to_owned()?));
+    pub fn serve(relay: Rc<Relay>, tree: Rc<Tree>, patience: Duration) -> io::Result<Rc<Self>> {
         let kernel = Rc::new(Self {
-            device,
+            relay,
             tree,
             patience,
             is_silent: Cell::new(false),
@@ -70,8 +68,8 @@ impl Kernel {
             changed: Notify::new(),
             has_ended: Cell::new(false),
         });
-        let polled = kernel.clone();
-        env.scheduler().add_progress("kernel", move || polled.receive());
+        let taker = kernel.clone();
+        kernel.relay.start(Rc::new(move |received| taker.take(received)))?;
         Ok(kernel)
     }
 
@@ -92,26 +90,16 @@ impl Kernel {
         }
     }
 
-    /// Takes one request at most, so each has begun before the next one is read: an interrupt finds its call.
-    fn receive(self: &Rc<Self>) -> usize {
-        if self.has_ended.get() {
-            return 0;
-        }
-        let end = match self.device.receive() {
-            Ok(Received::Nothing) => return 0,
-            Ok(Received::Request(request)) => {
-                self.dispatch(request);
-                return 1;
-            }
+    fn take(self: &Rc<Self>, received: io::Result<Received>) {
+        let end = match received {
+            Ok(Received::Nothing) => return,
+            Ok(Received::Request(request)) => return self.dispatch(request),
             Ok(Received::End) => Ok(()),
             Err(error) => Err(error),
         };
-        // The descriptor is readable for ever now.
-        self.tree.env.wake_on(None);
         self.has_ended.set(true);
         self.end.replace(Some(end));
         self.changed.notify_all();
-        1
     }
 
     fn dispatch(self: &Rc<Self>, request: Request) {
@@ -149,7 +137,7 @@ impl Kernel {
             opcode::SETLK | opcode::SETLKW => self.start(request, locks::set),
             opcode::IOCTL => self.start(request, flags::ioctl),
             opcode::STATFS => self.start(request, space::statfs),
-            _ => drop(self.send(request.header.unique, &Err(ENOSYS))),
+            _ => drop(self.refuse(request.header.unique, ENOSYS)),
         }
     }
 
@@ -164,11 +152,12 @@ impl Kernel {
                     self.tree.forget(node, lookups);
                 }
             }
-            _ => {
-                if let Some(call) = self.waiting.borrow().get(&arguments.take()?) {
-                    call.interrupt(self.tree.now());
-                }
-            }
+            _ => match self.waiting.borrow().get(&arguments.take()?) {
+                Some(call) => call.interrupt(self.tree.now()),
+                // The kernel sends it again, unless the call has its answer by then.
+                None if self.relay.may_be_late() => drop(self.refuse(request.header.unique, EAGAIN)),
+                None => {}
+            },
         }
         Ok(())
     }
@@ -224,8 +213,8 @@ impl Kernel {
     /// Runs the work of a call to its end. The kernel gets the result, or an error if the call is given up before.
     async fn finish(&self, call: &Rc<Call>, mut work: Pin<&mut dyn Future<Output = Outcome>>) {
         let unique = call.header().unique;
-        if let Poll::Ready(outcome) = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await {
-            if !self.send(unique, &outcome) {
+        if let Poll::Ready(mut outcome) = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await {
+            if !self.send(unique, &mut outcome).await {
                 self.undo(outcome).await;
             }
             return;
@@ -236,13 +225,13 @@ impl Kernel {
         let patience = if call.is_stat_of_root() { patience + attributes::ROOT_PATIENCE } else { patience };
         let (outcome, is_heard) =
             match race(work.as_mut(), call.give_up(self.tree.env.clock(), patience)).await {
-                Either::First(outcome) => {
-                    let is_heard = self.send(unique, &outcome);
+                Either::First(mut outcome) => {
+                    let is_heard = self.send(unique, &mut outcome).await;
                     (outcome, is_heard)
                 }
                 Either::Second(refused) => {
                     self.is_silent.set(self.is_silent.get() || refused == EIO);
-                    self.send(unique, &Err(refused));
+                    self.refuse(unique, refused);
                     self.given_up.borrow_mut().push(call.clone());
                     let outcome = work.await;
                     self.given_up.borrow_mut().retain(|other| !Rc::ptr_eq(other, call));
@@ -263,15 +252,19 @@ impl Kernel {
     }
 
     /// Answers. Returns whether the kernel took the answer.
-    fn send(&self, unique: u64, outcome: &Outcome) -> bool {
-        let answer = outcome.as_ref().map(|reply| &reply.body[..]).map_err(|refused| refused.number());
-        match self.device.answer(unique, answer) {
-            Ok(()) => return true,
-            // The request was aborted, or the mount has ended.
-            Err(Errno::NOENT | Errno::NODEV) => {}
-            Err(error) => warn(&format!("dfuse: the kernel refused an answer: {error}")),
+    async fn send(&self, unique: u64, outcome: &mut Outcome) -> bool {
+        match outcome {
+            Err(refused) => self.refuse(unique, *refused),
+            Ok(reply) => is_heard(match reply.data.take() {
+                Some(data) => self.relay.answer(unique, &data.parts).await,
+                None => self.relay.device.answer(unique, Ok(&reply.body)),
+            }),
         }
-        false
+    }
+
+    /// The same with an error.
+    fn refuse(&self, unique: u64, refused: Refused) -> bool {
+        is_heard(self.relay.device.answer(unique, Err(refused.number())))
     }
 
     /// Takes back what the kernel would have forgotten or released later, had it got the answer.
@@ -286,4 +279,14 @@ impl Kernel {
             self.tree.forget(node, 1);
         }
     }
+}
+
+fn is_heard(answered: Result<(), Errno>) -> bool {
+    match answered {
+        Ok(()) => return true,
+        // The request was aborted, or the mount has ended.
+        Err(Errno::NOENT | Errno::NODEV) => {}
+        Err(error) => warn(&format!("dfuse: the kernel refused an answer: {error}")),
+    }
+    false
 }

@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! * One thread runs the client all the time, and reads and answers the kernel's requests. It never blocks in the kernel.
+//!   Data threads only move bytes for it.
 //! * What a call has acknowledged is on media, unless the mount has `--write-back`. The NFS server gets what it takes for stable.
 //! * The kernel believes names, attributes and pages only as long as the library vouches for them. So every mount sees at once what
 //!   another has done: unless `--cache` allows more, or nothing can change.
@@ -39,6 +40,7 @@ mod pages;
 mod past;
 mod privileges;
 mod quotas;
+mod relay;
 mod remount;
 mod run;
 mod session;

@@ -174,6 +174,7 @@ async fn created(
         named.entry_valid = FOR_EVER.as_secs();
     }
     Reply {
+        data: None,
         body: [named.as_bytes(), opened.as_bytes()].concat().into(),
         lookups: vec![entry.number],
         opened: Some(Opened::File(opened.handle)),

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use daos::{Client, FabricChoice, System};
+use daos::{Client, DataThreads, FabricChoice, System};
 use daos_program::output::Failure;
 use daos_xstream::{Class, Clock, Env, Spawn, join_all, spawn_joined, timeout};
 use signal_hook::{
@@ -30,6 +30,7 @@ use crate::{
     kernel::Kernel,
     locks,
     log::warn,
+    relay::Relay,
     session::Session,
     tree::Tree,
     trust,
@@ -54,6 +55,7 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     unless_mounted(&mount.mountpoint)?;
     let mount = &Mount { residents: homes::residents(mount)?, ..mount.clone() };
     let (place, client) = (fs::canonicalize(&mount.mountpoint)?, connect(arguments, mount)?);
+    client.use_data_threads(mount.data_threads.map_or_else(DataThreads::from_environment, Ok)?);
     let session = client.block_on(Session::open(&client, mount))?;
     if mount.is_for_all {
         client.block_on(trust::warn_of_others(&session.container, mount));
@@ -69,7 +71,7 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     let is_mounted = Arc::new(AtomicBool::new(true));
     unmount_on_signal(signals, place, is_mounted.clone())?;
     let tree = Rc::new(Tree::new(client.clone(), session, mount.clone(), features, invalidator));
-    let kernel = Kernel::serve(device, tree.clone(), mount.timeout)?;
+    let kernel = Kernel::serve(Relay::new(device, client.clone()), tree.clone(), mount.timeout)?;
     tree.env.scheduler().spawn(Class::Foreground, "hello", say_hello(tree.clone(), is_mounted.clone()));
     if background::is_inside() {
         // Who has started this may have gone already.
@@ -184,6 +186,8 @@ fn attach(mount: &Mount, place: &Path) -> io::Result<(Device, Features, Invalida
         mounting::mount(place, &mounting::Options { source: &mount.name(), subtype: "dfuse", words })?;
     let attached = Device::new(descriptor).and_then(|device| {
         let (features, invalidator) = (fuse::handshake(&device, wanted)?, Invalidator::start(&device)?);
+        // Other users' mounts keep the kernel's default.
+        let _ = mounting::widen_read_ahead(place);
         Ok((device, features, invalidator))
     });
     attached.inspect_err(|_| drop(mounting::unmount(place)))

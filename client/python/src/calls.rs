@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use daos::{Client, FabricChoice, System};
+use daos::{Client, DataThreads, FabricChoice, System};
 use daos_threads::Threads;
 use pyo3::{
     BoundObject,
@@ -127,10 +127,12 @@ struct Answer<T> {
 
 impl Link {
     pub fn connect(system: &System, config: daos::ClientConfig) -> Result<Self, daos::DaosError> {
+        let data_threads = DataThreads::from_environment()?;
         let client = Client::connect_with(system, FabricChoice::Nearest, config)?;
         let (things, last, epochs) = Default::default();
         let world = World { client: client.clone(), things, last, epochs };
         let threads = Threads::new(client, world);
+        threads.use_data_threads(data_threads);
         let (hello, ended) = channel();
         spawn("daos-hello", keep_saying_hello(threads.clone(), ended));
         Ok(Self(Arc::new(Shared {
@@ -150,6 +152,7 @@ impl Link {
         shown: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>>,
     ) -> PyResult<Py<PyAny>> {
         let threads = self.check_process()?.threads();
+        threads.note_caller();
         let answer = Arc::new(Answer { is_there: AtomicBool::new(false), value: Mutex::new(None) });
         let (place, waker) = (answer.clone(), threads.clone());
         threads.launch(move |world| {
@@ -185,7 +188,9 @@ impl Link {
         let future = event_loop.call_method0("create_future")?.unbind();
         let (place, event_loop) = (future.clone_ref(py), event_loop.unbind());
         let (awaited, waker) = (shared.awaited.clone(), shared.threads().clone());
-        awaited.pending.fetch_add(1, Ordering::SeqCst);
+        if awaited.pending.fetch_add(1, Ordering::SeqCst) > 0 {
+            waker.note_further_caller();
+        }
         shared.threads().launch(move |world| {
             let done = call(world);
             async move {

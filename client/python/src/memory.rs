@@ -5,12 +5,13 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use daos::IoBuffer;
+use daos::{Bytes, IoBuffer};
 use pyo3::{
     buffer::PyUntypedBuffer,
     exceptions::{PyMemoryError, PyTypeError, PyValueError},
     ffi,
     prelude::*,
+    pybacked::PyBackedBytes,
     types::{PyBytes, PyMemoryView, PyString},
 };
 
@@ -98,7 +99,11 @@ impl Mapped {
     }
 }
 
-/// Bytes of whatever lies in one piece: `bytes`, `bytearray`, `memoryview`, an array of numpy. They are copied once.
+/// Fewer bytes are copied, which costs no more than sharing them.
+const SHARED_BYTES_MIN: usize = 64 << 10;
+
+/// Bytes of whatever lies in one piece: `bytes`, `bytearray`, `memoryview`, an array of numpy. Only `bytes` cannot change meanwhile,
+/// so all others are copied once.
 pub struct Data(pub IoBuffer);
 
 impl<'py> FromPyObject<'_, 'py> for Data {
@@ -106,7 +111,10 @@ impl<'py> FromPyObject<'_, 'py> for Data {
 
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
         if let Ok(bytes) = object.cast::<PyBytes>() {
-            return Ok(Self(IoBuffer::copy_of(bytes.as_bytes())));
+            return Ok(Self(match bytes.as_bytes() {
+                few if few.len() < SHARED_BYTES_MIN => IoBuffer::copy_of(few),
+                _ => Bytes::from_owner(PyBackedBytes::from(bytes.to_owned())).into(),
+            }));
         }
         let view = match PyUntypedBuffer::get(&object) {
             Ok(view) => view,

@@ -34,13 +34,21 @@ impl Cluster {
         &self,
         task: impl FnOnce(Client<SimEnv>) -> F + 'static,
     ) -> T {
+        self.run_on_node(|client, _| task(client))
+    }
+
+    /// The same for a task that also gets its node.
+    pub fn run_on_node<T: 'static, F: Future<Output = T> + 'static>(
+        &self,
+        task: impl FnOnce(Client<SimEnv>, Node) -> F + 'static,
+    ) -> T {
         let node = self.sim.add_node(1);
-        let address = self.engine.address(0);
+        let (address, own) = (self.engine.address(0), node.clone());
         self.sim
             .block_on(&node, move |env| {
                 let endpoint = Endpoint::new(&env, EndpointConfig::default());
                 let config = ClientConfig::new(Identity { uid: 1000, gid: 1000 });
-                task(Client::with_endpoint(endpoint, config, vec![address]))
+                task(Client::with_endpoint(endpoint, config, vec![address]), own)
             })
             .expect("the task ends")
     }

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use super::common::{Cluster, open};
-use daos::{At, Bytes, ContainerProperties, FormatOptions, ObjectType, fs::Attributes};
+use daos::{At, Bytes, ContainerProperties, FormatOptions, IoBuffer, ObjectType, fs::Attributes};
 
 const MIB: usize = 1 << 20;
 /// Within a message, by bulk transfer, and over several cells.
@@ -102,5 +102,44 @@ fn large_bytes_are_not_copied() {
         assert!(allocated < MIB * 3 / 2, "a read allocates {allocated} bytes");
         let read = read.unwrap();
         assert!(read == large[..MIB] && read.as_ptr().addr() % 4096 == 0);
+    });
+}
+
+#[test]
+fn a_buffer_of_many_cells_is_exposed_once_and_comes_back() {
+    let cluster = cluster();
+    let exposed = cluster.run_on_node(|client, node| async move {
+        let fs = open(&client, "now").await.mount().await.unwrap();
+        let file = fs.create("/file", Attributes::new(0o600, 0, 0)).await.unwrap();
+        let buffer = IoBuffer::copy_of(&data(16 * MIB));
+        let (memory, before) = (buffer.memory_serial(), node.bytes_exposed());
+        let ((mut buffer, written), allocated) = allocated_by(file.write(0, buffer)).await;
+        written.unwrap();
+        assert!(buffer.memory_serial() == memory && allocated < MIB, "a write allocates {allocated} bytes");
+        let exposed = node.bytes_exposed() - before;
+
+        buffer.as_mut_slice().fill(0);
+        let ((buffer, read), allocated) = allocated_by(file.read(0, buffer)).await;
+        assert!(buffer.memory_serial() == memory && allocated < MIB, "a read allocates {allocated} bytes");
+        assert!(read.unwrap() == 16 * MIB && buffer.as_slice() == data(16 * MIB));
+        exposed as usize
+    });
+    // The first block goes with the entry.
+    assert!((16 * MIB - (64 << 10)..=16 * MIB).contains(&exposed), "{exposed}");
+}
+
+#[test]
+fn a_file_on_one_target_takes_calls_beyond_the_limit_of_a_request() {
+    cluster().run(|client| async move {
+        let pool = client.pool_connect("tank").await.unwrap();
+        let options = FormatOptions { file_class: daos::class::S1, ..FormatOptions::default() };
+        pool.container_create_posix_with(Some("narrow"), ContainerProperties::default(), options)
+            .await
+            .unwrap();
+        let fs = open(&client, "narrow").await.mount().await.unwrap();
+        let (file, data) =
+            (fs.create("/file", Attributes::new(0o600, 0, 0)).await.unwrap(), data(18 * MIB + 5));
+        file.write_bytes(3, data.clone()).await.unwrap();
+        assert!(file.read_bytes(3, 20 * MIB).await.unwrap() == data);
     });
 }

@@ -24,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use daos::{Client, ClientEnv};
+use daos::{Client, ClientEnv, DataThreads};
 use daos_xstream::{Class, Clock, Env, Spawn};
 use futures_util::task::AtomicWaker;
 
@@ -68,6 +68,20 @@ struct Shared<S> {
     worker: AtomicWaker,
     /// Threads that wait while another one works.
     waiting: Mutex<Vec<Thread>>,
+    callers: Arc<Callers>,
+}
+
+/// Whether several threads make calls. A process with one calling thread is often one rank of many, and has no cores to spare.
+#[derive(Default)]
+struct Callers {
+    last: AtomicUsize,
+    /// How often the caller has changed since the last look.
+    changes: AtomicUsize,
+}
+
+thread_local! {
+    /// Its address names the thread.
+    static MARK: u8 = const { 0 };
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -120,7 +134,30 @@ impl<S: 'static> Threads<S> {
             entrusted: AtomicUsize::new(0),
             worker: AtomicWaker::new(),
             waiting: Mutex::default(),
+            callers: Arc::default(),
         }))
+    }
+
+    /// Lets the client use data threads. They start by themselves only while several threads [make calls](Self::note_caller).
+    pub fn use_data_threads(&self, setting: DataThreads) {
+        let callers = self.0.callers.clone();
+        let take_turns = move || callers.changes.swap(0, Ordering::Relaxed) >= 2;
+        lock(&self.0.world).0.client.use_data_threads_if(setting, take_turns);
+    }
+
+    /// Notes that this thread makes a call for the program. [`call`](Self::call) does that by itself.
+    #[inline]
+    pub fn note_caller(&self) {
+        let own = MARK.with(|mark| std::ptr::from_ref(mark).addr());
+        if self.0.callers.last.load(Ordering::Relaxed) != own {
+            self.0.callers.last.store(own, Ordering::Relaxed);
+            self.note_further_caller();
+        }
+    }
+
+    /// The same for a caller that is no thread, such as a coroutine.
+    pub fn note_further_caller(&self) {
+        self.0.callers.changes.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Hands in a call for which nobody waits, and works until all such calls are done, unless another thread does.
@@ -164,6 +201,7 @@ impl<S: 'static> Threads<S> {
         hold: &dyn Fn() -> bool,
     ) -> T {
         let shared = &self.0;
+        self.note_caller();
         // Nobody else is at work: the call needs no task, and its result no way from thread to thread.
         if let Some(world) = shared.try_take() {
             let value = shared.work_on(&world.0, call, hold);

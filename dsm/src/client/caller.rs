@@ -165,6 +165,12 @@ impl<E: Env> Patience<'_, E> {
         self.deadline.since(self.now).min(self.caller.config().attempt_timeout)
     }
 
+    /// Allows for time that the call has used before.
+    #[cold]
+    pub fn spend(&mut self, time: Duration) {
+        self.deadline = self.now + self.deadline.since(self.now).saturating_sub(time);
+    }
+
     /// When the call ends at the latest.
     pub fn deadline(&self) -> Time {
         self.deadline
@@ -246,6 +252,10 @@ impl<E: Env> Caller<E> {
     /// How it behaves.
     pub fn config(&self) -> &ClientConfig {
         &self.0.config
+    }
+
+    pub(super) fn connections(&self) -> &Connections<E> {
+        &self.0.connections
     }
 
     pub(super) fn patience(&self) -> Patience<'_, E> {

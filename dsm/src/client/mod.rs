@@ -10,6 +10,8 @@
 
 mod caller;
 mod container;
+#[doc(hidden)]
+pub mod data_threads;
 mod error;
 mod management;
 mod object;

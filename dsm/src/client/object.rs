@@ -8,7 +8,7 @@ use std::{
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Access, Env, IoBuffer, RemoteBuffer, Rng, rpc::Status};
 
-use super::{ContainerHandle, DsmError};
+use super::{ContainerHandle, DsmError, data_threads::BulkRequest};
 use crate::rpc::{
     object::{
         EPOCH_NOW, Enumerate, EnumerateKind, Enumerated, Note, Procedure, QueryReply, REQUEST_DATA_BYTES_MAX,
@@ -26,6 +26,7 @@ mod exchange;
 mod fetched;
 mod growth;
 mod limits;
+mod offload;
 mod pieces;
 mod staging;
 mod watches;
@@ -36,6 +37,7 @@ use calls::Calls;
 pub use entries::OpenedEntry;
 pub use fetched::{Fetched, FetchedData, ReadPiece};
 use limits::{check_count, check_keys, check_length, overhead, too_far};
+use offload::Declined;
 pub use staging::{StagedWrite, UNAWAITED_CELL};
 use ways::Ways;
 
@@ -125,6 +127,15 @@ struct Shared {
     old_until: Cell<daos_xstream::Time>,
 }
 
+/// The bytes of a buffer as an extent at `offset`, or as a value if there is no offset.
+#[inline]
+fn record_of<'a>(key: &'a [u8], offset: Option<u64>, buffer: &'a IoBuffer) -> [UpdateRecord<'a>; 1] {
+    [match offset {
+        Some(offset) => UpdateRecord::Extent { key, offset, data: buffer.as_slice() },
+        None => UpdateRecord::Value { key, value: buffer.as_slice() },
+    }]
+}
+
 impl<E: Env> Clone for ObjectIo<E> {
     fn clone(&self) -> Self {
         Self { container: self.container.clone(), shared: self.shared.clone(), failures: self.failures }
@@ -174,7 +185,7 @@ impl<E: Env> ObjectIo<E> {
         if self.fits_message(data_bytes + overhead) {
             return Ok(None);
         }
-        let mut buffer = IoBuffer::zeroed(data_bytes);
+        let mut buffer = IoBuffer::for_overwrite(data_bytes);
         let mut rest = buffer.as_mut_slice();
         for record in records {
             let (place, after) = rest.split_at_mut(record.data().len());
@@ -224,10 +235,7 @@ impl<E: Env> ObjectIo<E> {
         offset: Option<u64>,
         buffer: IoBuffer,
     ) -> (IoBuffer, Result<(), DsmError>) {
-        let records = [match offset {
-            Some(offset) => UpdateRecord::Extent { key, offset, data: buffer.as_slice() },
-            None => UpdateRecord::Value { key, value: buffer.as_slice() },
-        }];
+        let records = record_of(key, offset, &buffer);
         let checked = check_length(buffer.len()).and_then(|()| check_keys(dkey, &records));
         if let Err(error) = checked.and_then(|()| self.check_held(epoch)) {
             return (buffer, Err(error));
@@ -236,15 +244,29 @@ impl<E: Env> ObjectIo<E> {
             let result = self.update(at, epoch, flags, dkey, &records).await;
             return (buffer, result);
         }
+        // Only an extent of an array object can be staged.
+        let staged_at = offset.filter(|_| dkey.is_empty() && key.is_empty() && self.is_mapped(at));
+        let request = staged_at.and_then(|_| self.container.caller().bulk_request(buffer.len()));
+        let Declined { buffer, spent } = match request.as_ref().and_then(BulkRequest::threads).zip(staged_at)
+        {
+            None => buffer.into(),
+            Some((threads, offset)) => {
+                match self.stage_by_job(threads, (at, epoch, flags), offset, buffer).await {
+                    Ok(staged) => return self.update_staged(staged).await,
+                    Err(declined) => declined,
+                }
+            }
+        };
         // The head of the body holds checksums of the data, so it is made before the buffer is lent out.
-        let mut head = Vec::new();
+        let (mut head, records) = (Vec::new(), record_of(key, offset, &buffer));
         encode_update(&mut head, at.object, epoch, flags, dkey, &records, Some(RemoteBuffer::default()));
         let encode = |body: &mut Vec<u8>, remote: Option<RemoteBuffer>| {
             body.extend_from_slice(&head);
             crate::rpc::object::set_remote(body, remote.unwrap_or_default());
         };
-        let (buffer, result) =
-            self.exchange(at, procedure::UPDATE, Some((buffer, Access::Read)), &encode).await;
+        let (buffer, result) = self
+            .exchange_after(Some(&spent), at, procedure::UPDATE, Some((buffer, Access::Read)), &encode)
+            .await;
         (buffer.unwrap_or_else(|| IoBuffer::zeroed(0)), result.map(drop))
     }
 
@@ -344,18 +366,26 @@ impl<E: Env> ObjectIo<E> {
         let inline = inline_allowed && self.fits_message(length + 256);
         let result = if inline {
             self.exchange(at, procedure::FETCH, None, &encode).await.1
-        } else if done == 0 {
-            let (back, result) =
-                self.exchange(at, procedure::FETCH, Some((buffer, Access::Write)), &encode).await;
-            buffer = back.unwrap_or_else(|| IoBuffer::zeroed(0));
-            result
         } else {
-            // Exposed memory is used from its beginning on, so what one reply could not tell comes by way of another buffer.
-            let rest = Some((IoBuffer::zeroed(length), Access::Write));
-            let (rest, result) = self.exchange(at, procedure::FETCH, rest, &encode).await;
-            if let (Some(rest), Some(place)) = (rest, buffer.as_mut_slice().get_mut(done..done + length)) {
-                place.copy_from_slice(rest.as_slice());
-            }
+            let request = self.container.caller().bulk_request(length);
+            // Exposed memory is used from its beginning on, and only so much can be exposed.
+            let (room, around) = buffer.window(done..done + length);
+            let Declined { buffer: room, spent } = match request.as_ref().and_then(BulkRequest::threads) {
+                None => room.into(),
+                Some(threads) => {
+                    match self.fetch_by_job(threads, (at, epoch), (dkey, key), start, room).await {
+                        Ok((room, covered, found)) => {
+                            pieces.extend(found);
+                            return (around.join(room), Ok(covered));
+                        }
+                        Err(declined) => declined,
+                    }
+                }
+            };
+            let (room, result) = self
+                .exchange_after(Some(&spent), at, procedure::FETCH, Some((room, Access::Write)), &encode)
+                .await;
+            buffer = around.join(room.unwrap_or_else(|| IoBuffer::zeroed(0)));
             result
         };
         let taken = result.and_then(|reply| {

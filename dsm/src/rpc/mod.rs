@@ -279,6 +279,7 @@ pub mod object_procedure {
     /// Use an object no more.
     pub const END_USE: u8 = 8;
     /// Write the data of an update to the block tier, and change nothing yet. The body is that of the update, and a ticket.
+    /// The reply is [`STAGED_FOR_HANDLE`]; an engine without [`UPDATE_IF_STAGED`] sends an empty one.
     pub const STAGE: u8 = 9;
     /// An update that takes its data from what was staged under its ticket, if that is still there.
     pub const UPDATE_STAGED: u8 = 10;
@@ -302,6 +303,11 @@ pub mod object_procedure {
     pub const AWAIT_SEALED: u8 = 19;
     /// [Fetch an entry](super::object::Open) of a folder. The same step may begin a use of its file, and give a promise. From feature level 3 on.
     pub const OPEN: u8 = 20;
+    /// As [`UPDATE_STAGED`], but without a remote buffer: it is refused if the data is gone.
+    pub const UPDATE_IF_STAGED: u8 = 21;
+
+    /// In a reply to [`STAGE`]: any connection of the handle can use the data, and by [`UPDATE_IF_STAGED`].
+    pub const STAGED_FOR_HANDLE: &[u8] = &[1];
 
     /// Whether [`LONG_READ`] can carry a procedure.
     pub fn may_be_long(procedure: u8) -> bool {
@@ -311,7 +317,7 @@ pub mod object_procedure {
     /// Whether a procedure changes stored data.
     #[inline]
     pub fn changes(procedure: u8) -> bool {
-        matches!(procedure, UPDATE | UPDATE_STAGED | PUNCH | TRANSACT)
+        matches!(procedure, UPDATE | UPDATE_STAGED | UPDATE_IF_STAGED | PUNCH | TRANSACT)
     }
 }
 

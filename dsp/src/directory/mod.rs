@@ -321,7 +321,7 @@ impl<T: Store> Directory<T> {
             return Err(FsError::TooLarge(format!("{}, to be read as a whole", shown(name))));
         }
         let Some(file) = file else { return Ok(data) };
-        let rest = daos_xstream::IoBuffer::zeroed(inode.size as usize - data.len());
+        let rest = daos_xstream::IoBuffer::for_overwrite(inode.size as usize - data.len());
         let (rest, read) = file.read_chunk(data.len() as u64, rest).await;
         read?;
         data.extend_from_slice(rest.as_slice());

@@ -79,6 +79,7 @@ impl<T: Store> OpenFile<T> {
     async fn try_refill(&self, head: &[u8], tail: &[u8], attempts: &mut Attempts) -> Result<bool, FsError> {
         let (entry, end) = (self.entry().await?, (head.len() + tail.len()) as u64);
         let (inode, now) = (&entry.inode, self.now());
+        self.forget_size();
         let mut steps = self.array().steps_to_write(self.first_block(), tail).await?;
         if head.len() < entry.stored.first().len() {
             steps.insert(0, entry.at.step_to_clear(&[akey::DATA])?);

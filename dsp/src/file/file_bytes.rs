@@ -14,8 +14,7 @@ impl<T: Store> File<T> {
 
     /// Reads up to `length` bytes at `offset`, and fewer at the end of the file.
     ///
-    /// The result is the memory that the fabric has filled. A range that spans several cells, or begins in the first block, is
-    /// assembled with one copy.
+    /// The result is the memory that the fabric has filled.
     #[boxed]
     pub async fn read_bytes(&self, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let (mut room, within) = self.read(offset, IoBuffer::for_overwrite(length)).await;

@@ -75,6 +75,8 @@ pub(crate) struct OpenFile<T> {
     is_marked: Cell<bool>,
     /// The last change that the entry was seen to have.
     changed: Cell<u64>,
+    /// See [`File::size_seen`].
+    pub(crate) size_seen: Cell<u64>,
     is_regular: bool,
     pub(crate) remembered: Remembered<T>,
     pub(crate) promised: Promised<T>,
@@ -161,6 +163,7 @@ impl<T: Store> File<T> {
             marking: Semaphore::new(1),
             is_marked: Cell::new(false),
             changed: Cell::new(inode.changed),
+            size_seen: Cell::new(0),
             is_regular: inode.kind == Kind::File,
             remembered: Remembered::new(inode.changed),
             promised: Promised::default(),
@@ -204,6 +207,12 @@ impl<T: Store> File<T> {
     /// The array that holds what does not fit into the first block.
     pub fn object(&self) -> ObjectId {
         self.0.object
+    }
+
+    /// How far the file has reached at least, by this process's reads and writes since it has last cut the file. No request is made.
+    #[doc(hidden)]
+    pub fn size_seen(&self) -> u64 {
+        self.0.size_seen.get()
     }
 
     /// Attributes of the file, wherever others have moved it.
@@ -302,9 +311,9 @@ impl<T: Store> File<T> {
             return (data, 0, Err(FsError::TooLarge(shown(&place.dkey))));
         }
         if offset < file.first_block() {
-            let mut written = 0;
+            let (data, mut written) = (data.sharing(), 0);
             let result = file.write_from_first_block(offset as usize, &data, &mut written).await;
-            return (data, written, result);
+            return (data.end(), written, result);
         }
         let _write = ArrayWrite::begin(&file.writes);
         // The entry first: in no epoch does the array reach beyond what the entry admits.
@@ -431,6 +440,11 @@ impl<T> OpenFile<T> {
         matches!(error, FsError::NotFound(_))
             && self.in_use.borrow().is_none()
             && self.place.borrow().is_some()
+    }
+
+    /// This process is about to cut the file.
+    pub(crate) fn forget_size(&self) {
+        self.size_seen.set(0);
     }
 
     /// The file is unlinked.

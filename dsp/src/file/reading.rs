@@ -120,11 +120,8 @@ impl<T: Store> OpenFile<T> {
             let (room, read) = self.array.read(epoch, offset, room).await;
             (room, read.map(Some))
         } else if head < room.len() {
-            // The array's part needs a buffer of its own if it does not begin with the room.
-            let tail = IoBuffer::for_overwrite(room.len() - head);
-            let (tail, read) = self.array.read(epoch, self.first_block(), tail).await;
-            room.as_mut_slice()[head..].copy_from_slice(tail.as_slice());
-            (room, read.map(Some))
+            let (tail, read) = self.array.read(epoch, self.first_block(), room.split_off(head)).await;
+            (IoBuffer::rejoined(vec![room, tail]), read.map(Some))
         } else {
             (room, Ok(None))
         }
@@ -181,6 +178,8 @@ impl<T: Store> OpenFile<T> {
             Ok(size) => size,
             Err(error) => return (room, Err(error)),
         };
+        // Of a marked file that has filled the room, the size is only a lower bound.
+        self.size_seen.update(|seen| if content.writing && is_filled { seen.max(size) } else { size });
         let within = size.saturating_sub(offset).min(room.len() as u64) as usize;
         room.as_mut_slice()[within..].fill(0);
         // Nobody has written to an unmarked file while its promise held, so its gaps are holes.

@@ -70,6 +70,7 @@ impl<T: Store> OpenFile<T> {
         }
         if written > 0 {
             self.end.set(self.end.get().max(offset + written as u64));
+            self.size_seen.update(|seen| seen.max(offset + written as u64));
             self.written_at.set(self.now());
         }
         (data, written, result.map_err(FsError::from))
@@ -250,6 +251,7 @@ pub(crate) async fn truncate<T: Store>(
     let open = shared.open_files.borrow().get(&(parent.object(), name.to_vec()));
     if let Some(open) = open {
         open.end.set(open.end.get().min(size));
+        open.forget_size();
     }
     Ok(())
 }

@@ -1,17 +1,82 @@
 //! Written bytes of one file that are not stored yet.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::BTreeMap,
+    ops::{Deref, Range},
+};
 
+use bytes::Bytes;
 use daos_dsm::rpc::credits::room_for;
 use daos_dsr::class::CELL_BYTES;
+use daos_xstream::IoBuffer;
 
 /// What an extent counts for beside its bytes: it takes a request.
 const EXTENT_BYTES: u64 = 4096;
 
+/// The bytes of a write, and the memory that they lie in if that may be kept.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub(super) bytes: &'a [u8],
+    memory: Option<&'a Bytes>,
+}
+
+impl<'a> From<&'a [u8]> for Source<'a> {
+    fn from(bytes: &'a [u8]) -> Self {
+        Self { bytes, memory: None }
+    }
+}
+
+impl<'a> From<&'a Bytes> for Source<'a> {
+    fn from(memory: &'a Bytes) -> Self {
+        Self { bytes: memory, memory: Some(memory) }
+    }
+}
+
+impl Source<'_> {
+    /// All but the first bytes.
+    pub(super) fn after(self, count: usize) -> Self {
+        Self { bytes: &self.bytes[count..], ..self }
+    }
+
+    fn shared(self) -> Option<Bytes> {
+        self.memory.map(|memory| memory.slice_ref(self.bytes))
+    }
+
+    pub(super) fn to_buffer(self) -> IoBuffer {
+        self.shared().map_or_else(|| IoBuffer::copy_of(self.bytes), IoBuffer::from)
+    }
+}
+
+/// Gathered bytes. Only a whole cell stays in its writer's memory: a smaller extent could hold far more than its weight.
+pub(super) enum Extent {
+    Copied(Vec<u8>),
+    Cell(Bytes),
+}
+
+impl Deref for Extent {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Copied(bytes) => bytes,
+            Self::Cell(bytes) => bytes,
+        }
+    }
+}
+
+impl From<Extent> for Bytes {
+    fn from(extent: Extent) -> Self {
+        match extent {
+            Extent::Copied(bytes) => bytes.into(),
+            Extent::Cell(bytes) => bytes,
+        }
+    }
+}
+
 /// Extents by offset. Each lies within one cell, and no two of a cell touch.
 #[derive(Default)]
 pub(super) struct Gathered {
-    extents: BTreeMap<u64, Vec<u8>>,
+    extents: BTreeMap<u64, Extent>,
     weight: u64,
     room: u64,
 }
@@ -51,12 +116,25 @@ impl Gathered {
     }
 
     /// Takes bytes in place of those that it had there.
-    pub(super) fn write(&mut self, mut offset: u64, mut data: &[u8]) {
-        while !data.is_empty() {
-            let (piece, rest) = data.split_at(data.len().min((CELL_BYTES - offset % CELL_BYTES) as usize));
-            self.write_in_cell(offset, piece);
-            (offset, data) = (offset + piece.len() as u64, rest);
+    pub(super) fn write(&mut self, mut offset: u64, mut data: Source<'_>) {
+        while !data.bytes.is_empty() {
+            let length = data.bytes.len().min((CELL_BYTES - offset % CELL_BYTES) as usize);
+            let piece = Source { bytes: &data.bytes[..length], ..data };
+            match (length as u64 == CELL_BYTES).then(|| piece.shared()).flatten() {
+                Some(cell) => self.replace_cell(offset, cell),
+                None => self.write_in_cell(offset, piece.bytes),
+            }
+            (offset, data) = (offset + length as u64, data.after(length));
         }
+    }
+
+    fn replace_cell(&mut self, offset: u64, cell: Bytes) {
+        while let Some(start) =
+            self.extents.range(offset..offset + CELL_BYTES).next().map(|(start, _)| *start)
+        {
+            self.remove(start);
+        }
+        self.insert(offset, Extent::Cell(cell));
     }
 
     fn write_in_cell(&mut self, offset: u64, data: &[u8]) {
@@ -65,7 +143,11 @@ impl Gathered {
         let start = before
             .filter(|(start, bytes)| *start + bytes.len() as u64 >= offset)
             .map_or(offset, |(start, _)| *start);
-        let mut bytes = self.remove(start);
+        let mut bytes = match self.remove(start) {
+            None => Vec::new(),
+            Some(Extent::Copied(bytes)) => bytes,
+            Some(Extent::Cell(bytes)) => bytes.to_vec(),
+        };
         let at = (offset - start) as usize;
         let (over, beyond) = data.split_at(data.len().min(bytes.len() - at));
         bytes[at..at + over.len()].copy_from_slice(over);
@@ -73,23 +155,27 @@ impl Gathered {
         while let Some(next) =
             self.extents.range(offset..=end.min(cell + CELL_BYTES - 1)).next().map(|(next, _)| *next)
         {
-            let later = self.remove(next);
+            let later = self.remove(next).expect("it was just found");
             bytes.extend_from_slice(later.get((end - next) as usize..).unwrap_or_default());
         }
-        self.weight += weight_of(&bytes);
-        self.room += room_of(&bytes);
-        self.extents.insert(start, bytes);
+        self.insert(start, Extent::Copied(bytes));
     }
 
-    fn remove(&mut self, start: u64) -> Vec<u8> {
-        let Some(bytes) = self.extents.remove(&start) else { return Vec::new() };
-        self.weight -= weight_of(&bytes);
-        self.room -= room_of(&bytes);
-        bytes
+    fn insert(&mut self, start: u64, extent: Extent) {
+        self.weight += weight_of(&extent);
+        self.room += room_of(&extent);
+        self.extents.insert(start, extent);
+    }
+
+    fn remove(&mut self, start: u64) -> Option<Extent> {
+        let extent = self.extents.remove(&start)?;
+        self.weight -= weight_of(&extent);
+        self.room -= room_of(&extent);
+        Some(extent)
     }
 
     /// Takes all extents.
-    pub(super) fn take(&mut self) -> BTreeMap<u64, Vec<u8>> {
+    pub(super) fn take(&mut self) -> BTreeMap<u64, Extent> {
         std::mem::take(self).extents
     }
 }
@@ -97,6 +183,22 @@ impl Gathered {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_whole_cell_stays_in_its_writers_memory() {
+        let (mut gathered, cell) = (Gathered::default(), CELL_BYTES as usize);
+        let data = Bytes::from(vec![1; 2 * cell]);
+        gathered.write(CELL_BYTES + 5, [9; 3][..].into());
+        gathered.write(CELL_BYTES - 10, (&data).into());
+        let is_kept = |extent: &Extent| data.as_ptr_range().contains(&extent.as_ptr());
+        assert_eq!(Vec::from_iter(gathered.extents.values().map(is_kept)), [false, true, false]);
+        assert_eq!(gathered.weight(), 2 * CELL_BYTES + 3 * EXTENT_BYTES);
+
+        gathered.write(CELL_BYTES + 1, [2][..].into());
+        let changed = &gathered.extents[&CELL_BYTES];
+        assert_eq!((&changed[..7], changed.len()), (&[1, 2, 1, 1, 1, 1, 1][..], cell));
+        assert!(data.iter().all(|byte| *byte == 1));
+    }
 
     #[test]
     fn extents_hold_the_last_write_of_each_byte_and_stay_within_their_cells() {
@@ -111,7 +213,7 @@ mod tests {
             for value in 0..below(12) as u8 {
                 let (offset, length) = (BASE + below(200), 1 + below(40));
                 let before = gathered.room();
-                gathered.write(offset, &vec![value; length as usize]);
+                gathered.write(offset, vec![value; length as usize][..].into());
                 assert!(gathered.room() <= before + room_to_write(length));
                 model.extend((offset..offset + length).map(|at| (at, value)));
             }

@@ -26,7 +26,7 @@ const STREAM_FROM_BYTES: u64 = 64 << 10;
 const GROWTH: u64 = 4;
 /// In a file with several streams each may end soon. Beyond this its window is half of what it has read.
 const CAUTIOUS_BYTES: u64 = 2 * CELL_BYTES;
-/// The kernel's own read-ahead has several reads under way, which may change places by so much.
+/// The kernel's own read-ahead has several reads under way, which may change places by so much, or by two of their length.
 const DISORDER_BYTES: u64 = 256 << 10;
 /// So many streams can go on. With more, random reads would too often continue one by chance.
 const LIVE_STREAMS: usize = 16;
@@ -74,14 +74,15 @@ struct Stream {
     next_cell: u64,
     /// Without the gaps between its reads.
     bytes: u64,
-    /// The number of its last read.
+    /// The number of its last read, and the length of its longest.
     last: u64,
+    longest: u64,
 }
 
 impl Stream {
     /// Where its next read may begin.
     fn window(&self) -> Range<u64> {
-        self.read.end.saturating_sub(DISORDER_BYTES)..self.next_cell * CELL_BYTES
+        self.read.end.saturating_sub(DISORDER_BYTES.max(2 * self.longest))..self.next_cell * CELL_BYTES
     }
 }
 
@@ -144,11 +145,17 @@ impl ReadAhead {
         let index =
             live().position(|stream| stream.read.end == read.start).or_else(|| live().position(is_near));
         let known = index.and_then(|index| self.streams.remove(index));
-        let mut stream =
-            known.unwrap_or(Stream { read: read.start..read.start, next_cell: 0, bytes: 0, last: 0 });
+        let mut stream = known.unwrap_or(Stream {
+            read: read.start..read.start,
+            next_cell: 0,
+            bytes: 0,
+            last: 0,
+            longest: 0,
+        });
         let streak = stream.bytes;
         (stream.bytes, stream.last) = (streak + read.end - read.start, self.reads);
         stream.read.end = stream.read.end.max(read.end);
+        stream.longest = stream.longest.max(read.end - read.start);
         self.streams.push_front(stream);
         match self.streams.get(LIVE_STREAMS).filter(|_| index.is_none()) {
             Some(Stream { next_cell: 0, .. }) => drop(self.streams.remove(LIVE_STREAMS)),

@@ -17,11 +17,24 @@ impl<E: Env> Mount<E> {
     /// Reads up to `length` bytes of an open file, and fewer at its end.
     #[boxed]
     pub async fn read(&self, node: &Node<E>, offset: u64, length: usize) -> Result<Bytes, FsError> {
+        let mut parts = self.read_parts(node, offset, length).await?;
+        Ok(if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() })
+    }
+
+    /// The same in the parts in which the bytes have arrived, which spares a copy.
+    #[boxed]
+    pub async fn read_parts(
+        &self,
+        node: &Node<E>,
+        offset: u64,
+        length: usize,
+    ) -> Result<Vec<Bytes>, FsError> {
         let inner = &self.0;
-        if let Some(bytes) = inner.read_leased(node, offset..offset.saturating_add(length as u64)).await? {
-            return Ok(bytes);
+        if let Some(parts) = inner.read_leased(node, offset..offset.saturating_add(length as u64)).await? {
+            return Ok(parts);
         }
-        Box::pin(async { inner.handle_to_read(node).await?.read_bytes(offset, length).await }).await
+        Box::pin(async { Ok(vec![inner.handle_to_read(node).await?.read_bytes(offset, length).await?]) })
+            .await
     }
 
     /// See [`File::seek`].
@@ -42,7 +55,7 @@ impl<E: Env> Inner<E> {
         self: &Rc<Self>,
         node: &Node<E>,
         wanted: Range<u64>,
-    ) -> Result<Option<Bytes>, FsError> {
+    ) -> Result<Option<Vec<Bytes>>, FsError> {
         let (data, file) = (&node.0.data, self.handle_of(node)?);
         if self.known(node).is_none()
             && self.now() >= data.tidy_at.get()
@@ -59,7 +72,7 @@ impl<E: Env> Inner<E> {
         let place = |offset: u64| offset.min(first.len() as u64) as usize;
         let head = first.slice(place(start)..place(middle));
         if head.len() as u64 == end - start {
-            return Ok(Some(head));
+            return Ok(Some(vec![head]));
         }
         let mut parts = Vec::new();
         if middle < end {
@@ -72,14 +85,12 @@ impl<E: Env> Inner<E> {
                 return Ok(None);
             }
         }
-        if let ([only], true) = (&parts[..], start == middle) {
-            return Ok(Some(only.clone()));
+        if start < middle {
+            let mut head = head.to_vec();
+            head.resize((middle - start) as usize, 0);
+            parts.insert(0, head.into());
         }
-        let mut bytes = Vec::with_capacity((end - start) as usize);
-        bytes.extend_from_slice(&head);
-        bytes.resize((middle - start) as usize, 0);
-        parts.iter().for_each(|part| bytes.extend_from_slice(part));
-        Ok(Some(bytes.into()))
+        Ok(Some(parts))
     }
 
     /// The bytes of a range of the array, from what is read ahead if possible.

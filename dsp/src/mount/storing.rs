@@ -19,7 +19,7 @@ use daos_xstream::{Clock, Env, IoBuffer, boxed, join_all, rpc::Status};
 
 use super::{
     Inner, Node, STORES_AT_ONCE,
-    gathered::{room_of, weight_of},
+    gathered::{Extent, room_of, weight_of},
     new_folders::cause_of,
     node::{Contents, Pending},
 };
@@ -221,7 +221,7 @@ impl<E: Env> Inner<E> {
     async fn write_extents(
         &self,
         node: &Node<E>,
-        extents: BTreeMap<u64, Vec<u8>>,
+        extents: BTreeMap<u64, Extent>,
         marked: Result<(), FsError>,
     ) -> Result<(), FsError> {
         // The array of an open file remembers its width, so it need not ask to widen in each round.
@@ -229,7 +229,7 @@ impl<E: Env> Inner<E> {
             Some(file) => Ok(file.0.array.clone()),
             None => Ok(Rc::new(Array::open(&self.shared.targets, node.object())?)),
         });
-        let write = async |(offset, bytes): (u64, Vec<u8>)| {
+        let write = async |(offset, bytes): (u64, Extent)| {
             let (weight, room, bytes) = (weight_of(&bytes), room_of(&bytes), Bytes::from(bytes));
             let write = async || {
                 Ok(array

@@ -8,7 +8,13 @@ use daos_dsr::client::CellOrder;
 use daos_types::Epoch;
 use daos_xstream::{Env, IoBuffer, boxed};
 
-use super::{Inner, Mount, Node, gathered::room_to_write, node::Cached, room::Way, storing::Reach};
+use super::{
+    Inner, Mount, Node,
+    gathered::{Source, room_to_write},
+    node::Cached,
+    room::Way,
+    storing::Reach,
+};
 use crate::{
     FsError,
     error::shown,
@@ -29,14 +35,20 @@ impl<E: Env> Mount<E> {
     /// Writes to an open file. Returns how many bytes from the start were written, and fails only if none was.
     #[boxed]
     pub async fn write(&self, node: &Node<E>, offset: u64, data: &[u8]) -> Result<usize, FsError> {
-        self.0.write(node, Some(offset), data).await
+        self.0.write(node, Some(offset), data.into()).await
+    }
+
+    /// The same without a copy of large data.
+    #[boxed]
+    pub async fn write_bytes(&self, node: &Node<E>, offset: u64, data: Bytes) -> Result<usize, FsError> {
+        self.0.write(node, Some(offset), (&data).into()).await
     }
 
     /// The same where the file ends. No two appends write to the same place, whoever makes them.
     #[boxed]
     pub async fn append(&self, node: &Node<E>, data: &[u8]) -> Result<usize, FsError> {
         let _one = node.0.data.appending.acquire().await;
-        self.0.write(node, None, data).await
+        self.0.write(node, None, data.into()).await
     }
 
     /// See [`File::punch`](crate::File::punch).
@@ -54,8 +66,9 @@ impl<E: Env> Inner<E> {
         self: &Rc<Self>,
         node: &Node<E>,
         offset: Option<u64>,
-        data: &[u8],
+        source: Source<'_>,
     ) -> Result<usize, FsError> {
+        let data = source.bytes;
         self.shared.check_writable()?;
         node.check_stored(node.failures())?;
         if data.is_empty() {
@@ -68,7 +81,7 @@ impl<E: Env> Inner<E> {
                 true => node.with_cached(|cached| cached.now.inode.size),
                 false => None,
             };
-            let Some(size) = size else { return Box::pin(self.write_shared(node, offset, data)).await };
+            let Some(size) = size else { return Box::pin(self.write_shared(node, offset, source)).await };
             match self.way_of(node, has_room, room) {
                 Way::Gathered => break (size, true),
                 Way::Through => break (size, false),
@@ -85,12 +98,13 @@ impl<E: Env> Inner<E> {
         self.note_dirty(node, gathers);
         let head = self.shared.first_block().saturating_sub(offset).min(data.len() as u64) as usize;
         if !gathers {
-            return Box::pin(self.write_at_once(node, offset, data.split_at(head), order)).await;
+            return Box::pin(self.write_at_once(node, offset, (&data[..head], source.after(head)), order))
+                .await;
         }
         self.write_first(node, offset, &data[..head]);
         let mut gathered = node.0.data.gathered.borrow_mut();
         let (before, room_before) = (gathered.weight(), gathered.room());
-        gathered.write(offset + head as u64, &data[head..]);
+        gathered.write(offset + head as u64, source.after(head));
         self.gathered_bytes.update(|all| all + gathered.weight() - before);
         self.gathered_room.update(|all| all + gathered.room() - room_before);
         self.note_written(node, offset..offset + data.len() as u64);
@@ -135,7 +149,7 @@ impl<E: Env> Inner<E> {
         self: &Rc<Self>,
         node: &Node<E>,
         offset: u64,
-        (head, tail): (&[u8], &[u8]),
+        (head, tail): (&[u8], Source<'_>),
         order: CellOrder,
     ) -> Result<usize, FsError> {
         let (data, failures, start) = (&node.0.data, node.failures(), offset + head.len() as u64);
@@ -145,7 +159,7 @@ impl<E: Env> Inner<E> {
             self.write_first(node, offset, head);
             self.note_written(node, offset..start);
         }
-        if tail.is_empty() {
+        if tail.bytes.is_empty() {
             self.store(node, Reach::All).await;
             return node.check_stored(failures).map(|()| head.len());
         }
@@ -161,7 +175,7 @@ impl<E: Env> Inner<E> {
         }
         let file = self.handle_of(node)?;
         let (_, written, result) =
-            file.0.array.write_ordered(Epoch::MAX, start, IoBuffer::copy_of(tail), order).await;
+            file.0.array.write_ordered(Epoch::MAX, start, tail.to_buffer(), order).await;
         if written > 0 {
             self.note_written(node, start..start + written as u64);
         }
@@ -181,17 +195,17 @@ impl<E: Env> Inner<E> {
         self: &Rc<Self>,
         node: &Node<E>,
         offset: Option<u64>,
-        data: &[u8],
+        data: Source<'_>,
     ) -> Result<usize, FsError> {
         let failures = node.failures();
         let _through = self.through(node).await?;
         node.check_stored(failures)?;
         let file = self.handle_of(node)?;
         if let Some(offset) = offset {
-            return file.write_some(offset, IoBuffer::copy_of(data)).await.1;
+            return file.write_some(offset, data.to_buffer()).await.1;
         }
         let mut written = 0;
-        for part in data.chunks(crate::APPEND_BYTES_MAX) {
+        for part in data.bytes.chunks(crate::APPEND_BYTES_MAX) {
             match file.append(IoBuffer::copy_of(part)).await.1 {
                 Ok(_) => written += part.len(),
                 // What is in the file already must not be written again.

@@ -318,6 +318,7 @@ impl<T: Store> Shared<T> {
             }
             transaction.at(&entry.at, same, Change::Set(&written.records()))?;
             if let Some(size) = changes.size.filter(|_| entry.has_array(self)) {
+                self.opened(after.object).inspect(|open| open.forget_size());
                 let array = Array::open(&self.targets, after.object)?;
                 let beyond = size.max(self.first_block())..ARRAY_BYTES_MAX;
                 let narrow = match std::mem::take(&mut is_first) && !entry.inode.writing {

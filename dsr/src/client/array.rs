@@ -76,8 +76,8 @@ impl<T: TargetObjects> Array<T> {
         ArrayShape::of(&self.0, epoch).await
     }
 
-    /// Writes the buffer's bytes in use at `offset` and gives the buffer back. Data of one cell goes out without being
-    /// copied; data of several is split into a buffer for each. After an error any of the cells may be written.
+    /// Writes the buffer's bytes in use at `offset` and gives the buffer back. Large data goes out without being
+    /// copied. After an error any of the cells may be written.
     pub async fn write(
         &self,
         epoch: Epoch,
@@ -107,6 +107,7 @@ impl<T: TargetObjects> Array<T> {
             [] => (data, Ok(())),
             [(_, shard)] => self.0.targets().write(*shard, epoch, offset, data).await,
             several => {
+                let data = data.sharing();
                 let writes = several
                     .iter()
                     .map(|(piece, shard)| {
@@ -114,8 +115,8 @@ impl<T: TargetObjects> Array<T> {
                         self.0.targets().write(*shard, epoch, piece.range.start, data.part(part))
                     })
                     .collect();
-                let results = all(writes).await;
-                (data, results.into_iter().try_for_each(|(_, result)| result))
+                let result = all(writes).await.into_iter().try_for_each(|(_, result)| result);
+                (data.end(), result)
             }
         }
     }
@@ -153,26 +154,19 @@ impl<T: TargetObjects> Array<T> {
                 (room, result.map(|extents| ReadOutcome { extents: merge(extents) }))
             }
             several => {
-                let reads = several
-                    .iter()
-                    .map(|(piece, shard)| {
-                        let length = (piece.range.end - piece.range.start) as usize;
-                        let part = IoBuffer::for_overwrite(length);
-                        self.0.targets().read(*shard, epoch, piece.range.start, part)
-                    })
-                    .collect();
-                let results = all(reads).await;
-                let mut room = room;
-                let mut extents = Vec::new();
-                for ((piece, _), (part, result)) in several.iter().zip(results) {
-                    match result {
-                        Ok(found) => extents.extend(found),
-                        Err(error) => return (room, Err(error)),
-                    }
-                    let start = (piece.range.start - offset) as usize;
-                    room.as_mut_slice()[start..start + part.len()].copy_from_slice(part.as_slice());
+                let mut rest = room;
+                let mut parts = Vec::with_capacity(several.len());
+                for (piece, _) in several[1..].iter().rev() {
+                    parts.push(rest.split_off((piece.range.start - offset) as usize));
                 }
-                (room, Ok(ReadOutcome { extents: merge(extents) }))
+                parts.push(rest);
+                let reads = several.iter().zip(parts.into_iter().rev()).map(|((piece, shard), part)| {
+                    self.0.targets().read(*shard, epoch, piece.range.start, part)
+                });
+                let (parts, results): (_, Vec<_>) = all(reads.collect()).await.into_iter().unzip();
+                let extents = results.into_iter().collect::<Result<Vec<_>, _>>();
+                let outcome = extents.map(|extents| ReadOutcome { extents: merge(extents.concat()) });
+                (IoBuffer::rejoined(parts), outcome)
             }
         }
     }

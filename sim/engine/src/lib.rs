@@ -16,6 +16,8 @@ use daos_xstream::{
 use daos_xstream_sim::{Loss, Node, SimEnv, Simulation};
 use uuid::Uuid;
 
+pub mod data_threads;
+
 /// Starts the services of one xstream; ends when it serves.
 ///
 /// Boxed, because a future is compiled where it is first used as a trait object.

@@ -3,6 +3,7 @@
 mod admin;
 mod call_costs;
 mod clocks;
+mod data_threads;
 mod distance;
 mod drains;
 mod drives;

@@ -715,3 +715,27 @@ fn cells_that_are_damaged_in_transit_are_sent_again() {
     assert!(is_stored_intact(None));
     assert!(!is_stored_intact(Some(Bug::UncheckedTransfer)), "the check sees nothing");
 }
+
+/// The primary loaded 256 KiB at a time, and asked each holder four times for each MiB.
+#[test]
+fn a_read_asks_each_holder_once_for_each_mib() {
+    let coded = Coded::filled(6, 2, "EC_4P2G1", None);
+    let engines = coded.system.engines.clone();
+    let requests = move || -> u64 {
+        let endpoints =
+            engines.iter().flat_map(|engine| (0..CORES).map(|core| Endpoint::of(&engine.env(core))));
+        endpoints.flatten().map(|endpoint| endpoint.counters().requests.get()).sum()
+    };
+    let fewest = coded.with_array(async move |array| {
+        // Heartbeats add to some counts.
+        let mut fewest = u64::MAX;
+        for _ in 0..5 {
+            let before = requests();
+            array.read(EPOCH_NOW, 0, IoBuffer::zeroed(4 * MIB)).await.1.expect("read");
+            fewest = fewest.min(requests() - before);
+        }
+        fewest
+    });
+    // The client's fetch, and one request for each cell of a row that the primary does not hold itself.
+    assert!((1 + 4 * 3..=1 + 4 * 4).contains(&fewest), "{fewest} requests");
+}

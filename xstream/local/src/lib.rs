@@ -29,6 +29,7 @@ mod region;
 mod ring;
 mod server;
 mod sweep;
+mod threads;
 mod wait;
 mod words;
 
@@ -44,6 +45,7 @@ pub use counters::LocalCounters;
 pub use fabric::{Exposed, LocalFabric};
 pub use options::LocalOptions;
 pub use server::LocalServer;
+pub use threads::spawn_without_signals;
 pub use wait::wait_readable;
 
 /// The longest message, in bytes.

@@ -10,6 +10,7 @@
 //! * Otherwise the owner gets a copy, and the memory stays **fenced**. The fence ends when the connection is closed, or
 //!   when the peer has answered two pings. The second ping is sent after the answer to the first.
 //! * Some providers cannot close a connection. There the fenced memory of a lost peer stays until the endpoint is closed.
+//! * [Lent](IoBuffer::is_lent) memory is never exposed, because its call could not end before the fence. A copy is.
 
 use std::rc::Rc;
 
@@ -17,7 +18,8 @@ use daos_xstream::{Access, FabricError, IoBuffer, PeerId, RemoteBuffer};
 
 use crate::{
     inner::{Fenced, Inner},
-    raw::Region,
+    kept::Ciphertext,
+    raw::{Region, Usage},
 };
 
 /// An exposed buffer. Dropping it revokes the key.
@@ -29,48 +31,122 @@ pub struct Exposed {
     peer: PeerId,
     /// Messages that had come from the peer before.
     messages: u64,
+    access: Access,
+    origin: Origin,
     inner: Rc<Inner>,
+}
+
+/// Whose memory is exposed.
+enum Origin {
+    Owner,
+    /// A copy of this buffer.
+    CopyOf(IoBuffer),
+    /// The endpoint's, which is [kept](crate::kept) afterwards.
+    Ciphertext,
 }
 
 /// Keys that are tried: a second random key is as unlikely to be taken as the first was.
 const KEY_ATTEMPTS: usize = 4;
 
+/// Registers the first `length` bytes of a buffer's capacity.
+///
+/// # Safety
+///
+/// The buffer is kept until the region is closed, and after that until nothing that a peer had begun can be under way.
+unsafe fn register(
+    inner: &Inner,
+    buffer: &mut IoBuffer,
+    length: usize,
+    access: Access,
+) -> Result<Region, FabricError> {
+    let start = match access {
+        // The memory may be shared with the caller, and the peer gets no right to write it.
+        Access::Read => buffer.as_slice().as_ptr().cast_mut(),
+        Access::Write => buffer.as_mut_slice().as_mut_ptr(),
+    };
+    let kept = &mut inner.state.borrow_mut().kept;
+    let mut attempt = || {
+        // SAFETY: the buffer's memory does not move, and the caller keeps it.
+        unsafe { kept.register(&inner.port, (start, length), Usage::Exposed(access), inner.rng.next_u64()) }
+    };
+    (1..KEY_ATTEMPTS).fold(attempt(), |result, _| result.or_else(|_| attempt()))
+}
+
+fn messages_of(inner: &Inner, peer: PeerId) -> Result<u64, FabricError> {
+    inner.state.borrow().peers.get(peer).map(|peer| peer.messages).ok_or(FabricError::PeerGone)
+}
+
 impl Exposed {
     pub(crate) fn new(
         inner: &Rc<Inner>,
         peer: PeerId,
-        mut buffer: IoBuffer,
+        buffer: IoBuffer,
         access: Access,
     ) -> Result<Self, (IoBuffer, FabricError)> {
-        let Some(messages) = inner.state.borrow().peers.get(peer).map(|peer| peer.messages) else {
-            return Err((buffer, FabricError::PeerGone));
+        let (messages, length) = match messages_of(inner, peer) {
+            Ok(messages) => (messages, buffer.len()),
+            Err(error) => return Err((buffer, error)),
         };
-        let length = buffer.len();
-        let mut region = None;
-        let mut remote = RemoteBuffer { key: inner.rng.next_u64(), offset: 0, length: length as u64 };
-        for attempt in 1..=KEY_ATTEMPTS {
-            // There is nothing to let anybody touch in an empty buffer.
-            if length == 0 {
-                break;
-            }
-            let start = match access {
-                // The memory may be shared with the caller, and the peer gets no right to write it.
-                Access::Read => buffer.as_slice().as_ptr().cast_mut(),
-                Access::Write => buffer.as_mut_slice().as_mut_ptr(),
-            };
-            // SAFETY: the buffer's memory does not move. This value keeps it until the region is closed, and after that
-            // until nothing that the peer had begun can be under way (see the invariants above).
-            match unsafe { inner.port.register(start, length, access == Access::Write, remote.key) } {
-                Ok(registered) => {
-                    (remote.key, remote.offset) = (registered.key(), registered.offset());
-                    region = Some(registered);
-                    break;
-                }
-                Err(error) if attempt == KEY_ATTEMPTS => return Err((buffer, error)),
-                Err(_) => remote.key = inner.rng.next_u64(),
-            }
+        let (mut buffer, origin) = match (buffer.is_lent(), access) {
+            (false, _) => (buffer, Origin::Owner),
+            (true, Access::Read) => (IoBuffer::copy_of(buffer.as_slice()), Origin::CopyOf(buffer)),
+            (true, Access::Write) => (IoBuffer::for_overwrite(length), Origin::CopyOf(buffer)),
+        };
+        // There is nothing to let anybody touch in an empty buffer.
+        let region = (length > 0).then(|| {
+            // SAFETY: the exposure keeps the buffer for so long; see the invariants above.
+            unsafe { register(inner, &mut buffer, length, access) }
+        });
+        match (region.transpose(), origin) {
+            (Ok(region), origin) => Ok(Self::of(inner, (peer, messages), (region, buffer, access), origin)),
+            (Err(error), Origin::CopyOf(lent)) => Err((lent, error)),
+            (Err(error), _) => Err((buffer, error)),
         }
-        Ok(Self { region, buffer: Some(Rc::new(buffer)), remote, peer, messages, inner: Rc::clone(inner) })
+    }
+
+    /// See [`Fabric::expose_ciphertext`](daos_xstream::Fabric::expose_ciphertext).
+    pub(crate) fn of_ciphertext(
+        inner: &Rc<Inner>,
+        peer: PeerId,
+        (length, access): (usize, Access),
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<Self, FabricError> {
+        let messages = messages_of(inner, peer)?;
+        let kept = inner.state.borrow_mut().kept.take_ciphertext(length, access);
+        let (region, mut memory) = match kept {
+            Some(Ciphertext { region, memory, .. }) => (region, memory),
+            None => {
+                // Fresh memory: that of an earlier buffer could show plaintext.
+                let mut memory = IoBuffer::zeroed(length);
+                let capacity = memory.capacity();
+                // SAFETY: the exposure keeps the buffer, and after it the kept regions do.
+                (unsafe { register(inner, &mut memory, capacity, access) }?, memory)
+            }
+        };
+        fill(memory.as_mut_slice());
+        Ok(Self::of(inner, (peer, messages), (Some(region), memory, access), Origin::Ciphertext))
+    }
+
+    fn of(
+        inner: &Rc<Inner>,
+        (peer, messages): (PeerId, u64),
+        (region, buffer, access): (Option<Region>, IoBuffer, Access),
+        origin: Origin,
+    ) -> Self {
+        let (key, offset) = region
+            .as_ref()
+            .map_or_else(|| (inner.rng.next_u64(), 0), |region| (region.key(), region.offset()));
+        let remote = RemoteBuffer { key, offset, length: buffer.len() as u64 };
+        Self {
+            region,
+            buffer: Some(Rc::new(buffer)),
+            remote,
+            peer,
+            messages,
+            access,
+            origin,
+            inner: Rc::clone(inner),
+        }
     }
 
     pub(crate) fn remote(&self) -> RemoteBuffer {
@@ -79,14 +155,31 @@ impl Exposed {
 
     /// The memory, or a copy if the request was not `answered`: that something else has arrived since then proves nothing.
     pub(crate) fn withdraw(mut self, answered: bool) -> IoBuffer {
-        let exposed = self.region.take().is_some();
-        let buffer = self.take_buffer().expect("a buffer is withdrawn once");
-        if exposed && (!answered || self.may_be_in_use()) {
-            let copy = buffer.part(0..buffer.len());
+        let is_over = answered && !self.may_be_in_use();
+        let (region, buffer) = (self.region.take(), self.take_buffer().expect("a buffer is withdrawn once"));
+        let needs_fence = region.is_some() && !is_over;
+        let given = match (std::mem::replace(&mut self.origin, Origin::Owner), region.filter(|_| is_over)) {
+            (Origin::Ciphertext, Some(region)) => {
+                let state = &mut *self.inner.state.borrow_mut();
+                state
+                    .kept
+                    .keep_ciphertext(Ciphertext { region, memory: buffer, access: self.access }, state.now);
+                return IoBuffer::zeroed(0);
+            }
+            (Origin::Ciphertext, None) => IoBuffer::zeroed(0),
+            (Origin::CopyOf(mut lent), _) => {
+                if self.access == Access::Write {
+                    lent.as_mut_slice().copy_from_slice(buffer.as_slice());
+                }
+                lent
+            }
+            (Origin::Owner, _) if needs_fence => buffer.whole(),
+            (Origin::Owner, _) => return buffer,
+        };
+        if needs_fence {
             self.fence(buffer);
-            return copy;
         }
-        buffer
+        given
     }
 
     fn take_buffer(&mut self) -> Option<IoBuffer> {

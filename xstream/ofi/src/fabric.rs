@@ -284,6 +284,18 @@ impl Fabric for OfiFabric {
         Exposed::new(&self.inner, peer, buffer, access)
     }
 
+    fn expose_ciphertext(
+        &self,
+        peer: PeerId,
+        (length, access): (usize, Access),
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Option<Result<Exposed, FabricError>> {
+        let is_client = matches!(self.inner.config.place, Place::ClientOf(_));
+        let may_keep =
+            self.inner.port.may_keep_regions() && length > 0 && (is_client || access == Access::Read);
+        may_keep.then(|| Exposed::of_ciphertext(&self.inner, peer, (length, access), fill))
+    }
+
     fn remote(&self, exposed: &Exposed) -> RemoteBuffer {
         exposed.remote()
     }

@@ -44,6 +44,7 @@ mod tests {
             transmit_queue: 16,
             receive_queue: 16,
             inject_bytes: 0,
+            registers_locally: false,
         };
         Port::open(&spec).is_err_and(|error| error.to_string().contains("spawn"))
     }

@@ -17,9 +17,10 @@ use crate::{
     address,
     config::OfiConfig,
     counters::OfiCounters,
+    kept::Kept,
     neighbours::Neighbours,
     peers::{Owed, Peer, Peers, Stage},
-    raw::{Pieces, Port, PortSpec},
+    raw::{Pieces, Port, PortSpec, Region, Usage},
     silence::{Patience, Silence},
     transfers::{GENERATION_MASK, Phase, TransferId, Transfers},
     wire::{self, Control, Kind},
@@ -104,6 +105,7 @@ pub(crate) struct State {
     /// Peers whose end the layer above has not been told.
     pub(crate) closed: VecDeque<PeerId>,
     pub(crate) fenced: Vec<Fenced>,
+    pub(crate) kept: Kept,
     /// Memory that a lost peer may still reach. It stays until the endpoint is closed.
     pub(crate) stranded: Vec<IoBuffer>,
     /// Whether `FI_ORDER_SAW` is relied on where the provider offers it.
@@ -124,6 +126,9 @@ pub(crate) struct Inner {
     pub(crate) port: Rc<Port>,
     pub(crate) receive: Pieces,
     pub(crate) transmit: Pieces,
+    /// Of both kinds of pieces, if the port [needs them](Port::needs_local_regions).
+    receive_region: Option<Region>,
+    pub(crate) transmit_region: Option<Region>,
     pub(crate) state: RefCell<State>,
     pub(crate) config: OfiConfig,
     /// `None`: a caller is admitted once it can be reached.
@@ -155,6 +160,8 @@ impl Inner {
             transmit_queue: (2 * transmit_pieces).next_power_of_two(),
             receive_queue: receive_pieces.next_power_of_two(),
             inject_bytes: wire::CONTROL_BYTES_MAX,
+            // Engines make the transfers, and `ofi_rxm` would register the memory of each.
+            registers_locally: matches!(config.place, crate::Place::Server(_)) && config.scheme() == "verbs",
         })?;
         let name = port.name()?;
         if port.inject_bytes_max() < wire::CONTROL_BYTES_MAX {
@@ -173,12 +180,24 @@ impl Inner {
         });
         let now = clock();
         let scratch = vec![0; port.inject_bytes_max().min(crate::BUFFER_BYTES)].into_boxed_slice();
+        let port = Rc::new(port);
+        let [receive, transmit] =
+            [receive_pieces, transmit_pieces].map(|count| Pieces::new(count, crate::BUFFER_BYTES));
+        let region_of = |pieces: &Pieces| {
+            let (start, length) = (pieces.piece(0), pieces.count() * pieces.stride());
+            // SAFETY: the pieces are one mapping, which is freed after the port is closed.
+            let register = || unsafe { port.register(start, length, Usage::Local, 0) };
+            port.needs_local_regions().then(register).transpose()
+        };
+        let (receive_region, transmit_region) = (region_of(&receive)?, region_of(&transmit)?);
         let inner = Self {
             admission_timeout: Cell::new(None),
             neighbours: RefCell::default(),
-            port: Rc::new(port),
-            receive: Pieces::new(receive_pieces, crate::BUFFER_BYTES),
-            transmit: Pieces::new(transmit_pieces, crate::BUFFER_BYTES),
+            port,
+            receive,
+            transmit,
+            receive_region,
+            transmit_region,
             state: RefCell::new(State {
                 peers: Peers::default(),
                 transfers: Transfers::default(),
@@ -190,6 +209,7 @@ impl Inner {
                 owing: VecDeque::new(),
                 closed: VecDeque::new(),
                 fenced: Vec::new(),
+                kept: Kept::default(),
                 stranded: Vec::new(),
                 trusts_write_order: true,
                 held_pongs: Vec::new(),
@@ -222,9 +242,10 @@ impl Inner {
 
     pub(crate) fn post_receive(&self, piece: usize) -> bool {
         let context = Operation::Receive(piece).to_context();
+        let place = (self.receive.piece(piece), self.receive_region.as_ref());
         // SAFETY: the piece lives in `self.receive`, which is freed after the port is closed. It is looked at only between
         // its completion and this call.
-        unsafe { self.port.post_receive(self.receive.piece(piece), self.receive.stride(), context) }.is_ok()
+        unsafe { self.port.post_receive(place, self.receive.stride(), context) }.is_ok()
     }
 
     /// Whether an operation with a peer might have to connect, and block in that.
@@ -395,7 +416,10 @@ impl Drop for Inner {
         for (token, destination) in goodbyes {
             let _ = self.port.inject(Control::short(Kind::Bye, token, 0).as_bytes(), destination);
         }
+        state.kept = Kept::default();
+        state.transfers.close_regions();
         drop(state);
+        (self.receive_region, self.transmit_region) = (None, None);
         assert_eq!(Rc::strong_count(&self.port), 1, "an exposure outlives its endpoint");
     }
 }

@@ -26,6 +26,7 @@ mod exposure;
 mod fabric;
 mod forks;
 mod inner;
+mod kept;
 mod neighbours;
 mod peers;
 pub mod pingpong;

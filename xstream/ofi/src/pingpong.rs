@@ -171,6 +171,7 @@ impl Side {
             transmit_queue: 64,
             receive_queue: 64,
             inject_bytes: crate::wire::CONTROL_BYTES_MAX,
+            registers_locally: false,
         })?;
         let name = port.name()?;
         debug_assert!(bind.is_none() || address::from_bytes(&name).is_some());
@@ -192,7 +193,7 @@ impl Side {
     fn post(&self, piece: usize) -> Result<(), FabricError> {
         let context = Operation::Receive(piece).to_context();
         // SAFETY: the piece is freed after the port is closed, and looked at only between completion and this call.
-        unsafe { self.port.post_receive(self.receive.piece(piece), PIECE_BYTES, context) }
+        unsafe { self.port.post_receive((self.receive.piece(piece), None), PIECE_BYTES, context) }
             .map_err(|code| crate::raw::failed(code, "fi_recv"))
     }
 
@@ -222,7 +223,7 @@ impl Side {
                 self.port.inject(bytes, to)
             } else {
                 // SAFETY: nothing else is in the piece until the completion, which is awaited below.
-                unsafe { self.port.send(start, length, to, Operation::Send(0).to_context()) }
+                unsafe { self.port.send((start, None), length, to, Operation::Send(0).to_context()) }
             };
             match outcome {
                 Ok(()) => break,

@@ -44,6 +44,7 @@ pub fn providers_at(address: &str) -> Vec<String> {
             transmit_queue: 16,
             receive_queue: 16,
             inject_bytes,
+            registers_locally: false,
         })
         .is_ok()
     };

@@ -74,6 +74,7 @@ impl Inner {
 
     fn tick(&self, state: &mut State, passed: Duration) {
         let (now, config) = (state.now, &self.config);
+        state.kept.drop_idle(now);
         // Whoever was not looking cannot say that a peer was silent.
         let absent = if passed > config.keep_alive_idle / 2 { passed } else { Duration::ZERO };
         if let Some((own, silence)) = &mut state.silence {

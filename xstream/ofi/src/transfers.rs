@@ -6,9 +6,11 @@
 //!   becomes of the future that asked for it.
 //! * A place in the table has a generation, so a late completion never finishes a later transfer.
 
-use std::task::Waker;
+use std::{rc::Rc, task::Waker};
 
 use daos_xstream::{FabricError, IoBuffer, PeerId, RemoteBuffer, Time};
+
+use crate::raw::Region;
 
 /// Which way the bytes go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub(crate) enum Phase {
 pub(crate) struct Transfer {
     pub(crate) peer: PeerId,
     pub(crate) direction: Direction,
+    /// Of the buffer, until the transfer is over, if the port needs one.
+    pub(crate) region: Option<Rc<Region>>,
     pub(crate) buffer: IoBuffer,
     pub(crate) remote: RemoteBuffer,
     pub(crate) phase: Phase,
@@ -87,6 +91,14 @@ impl Transfers {
         self.get_mut(id)?;
         self.free.push(id.place);
         self.places[id.place as usize].1.take()
+    }
+
+    /// For the end of the endpoint.
+    pub(crate) fn close_regions(&mut self) {
+        self.places
+            .iter_mut()
+            .filter_map(|(_, transfer)| transfer.as_mut())
+            .for_each(|transfer| transfer.region = None);
     }
 
     /// How many are given up.

@@ -123,7 +123,14 @@ impl Inner {
         gather(place, parts);
         // SAFETY: the piece is not used until its completion, which puts it back on the free list, and is freed after the
         // port is closed.
-        unsafe { self.port.send(start, total, destination, Operation::Send(piece).to_context()) }
+        unsafe {
+            self.port.send(
+                (start, self.transmit_region.as_ref()),
+                total,
+                destination,
+                Operation::Send(piece).to_context(),
+            )
+        }
     }
 
     /// A transmit piece is free again. Returns whose message was in it, if that peer is still there.
@@ -200,6 +207,7 @@ impl Inner {
         let transfer = state.transfers.add(Transfer {
             peer: id,
             direction,
+            region: None,
             buffer,
             remote: RemoteBuffer { offset, ..remote },
             phase: Phase::Queued,
@@ -227,7 +235,16 @@ impl Inner {
         if peer.is_pausing(state.now) || self.would_block(peer, state.now) {
             return false;
         }
-        let context = Operation::Transfer(id).to_context();
+        if self.port.needs_local_regions() && transfer.region.is_none() {
+            match state.kept.local_region(&self.port, &mut transfer.buffer, state.now) {
+                Ok(region) => transfer.region = Some(region),
+                Err(error) => {
+                    self.finish_transfer(state, id, Err(error));
+                    return true;
+                }
+            }
+        }
+        let (context, region) = (Operation::Transfer(id).to_context(), transfer.region.as_deref());
         let bytes = transfer.buffer.as_mut_slice();
         let (start, length) = (bytes.as_mut_ptr(), bytes.len());
         let remote = (transfer.remote.offset, transfer.remote.key);
@@ -235,8 +252,10 @@ impl Inner {
         // (`Phase::Posted`), or before the port is closed, nobody touches it or takes it out.
         let outcome = unsafe {
             match transfer.direction {
-                Direction::Read => self.port.read(start, length, peer.destination, remote, context),
-                Direction::Write => self.port.write(start, length, peer.destination, remote, context),
+                Direction::Read => self.port.read((start, region), length, peer.destination, remote, context),
+                Direction::Write => {
+                    self.port.write((start, region), length, peer.destination, remote, context)
+                }
             }
         };
         match outcome {
@@ -260,6 +279,7 @@ impl Inner {
             return;
         }
         let posted = matches!(transfer.phase, Phase::Posted);
+        transfer.region = None;
         let (peer, waker, abandoned) = (transfer.peer, transfer.waker.take(), transfer.abandoned);
         if result.is_ok() {
             state.counters.transfers_done += 1;

@@ -385,6 +385,9 @@ impl Fabric for SimFabric {
         buffer: IoBuffer,
         access: Access,
     ) -> Result<SimExposed, (IoBuffer, FabricError)> {
+        self.world.nodes.borrow()[self.state.node as usize]
+            .exposed
+            .update(|bytes| bytes + buffer.len() as u64);
         match self.link(peer) {
             Ok(link) => Ok(rma::expose(&self.world, link, buffer, access)),
             Err(error) => Err((buffer, error)),

@@ -46,6 +46,8 @@ pub(crate) struct NodeState {
     pub link: [Speed; 2],
     /// Messages to and from it that have arrived.
     pub messages: Cell<u64>,
+    /// See [`Node::bytes_exposed`].
+    pub exposed: Cell<u64>,
     /// The sum of all steps of its wall clock, in nanoseconds.
     wall_steps: Rc<Cell<i64>>,
 }
@@ -64,6 +66,7 @@ impl NodeState {
             transfers_to_damage: Cell::new(0),
             link: Default::default(),
             messages: Cell::new(0),
+            exposed: Cell::new(0),
             wall_steps: Rc::default(),
         }
     }
@@ -114,6 +117,11 @@ impl Node {
     /// Without batches its endpoints are those of release 0.3.0: they offer none, and take one for garbage. Call it before they connect.
     pub fn set_batches(&self, knows_batches: bool) {
         self.state.knows_batches.set(knows_batches);
+    }
+
+    /// The bytes of all exposures that it has asked for.
+    pub fn bytes_exposed(&self) -> u64 {
+        self.state.exposed.get()
     }
 
     /// Whether it is switched on.

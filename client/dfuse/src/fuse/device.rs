@@ -1,12 +1,12 @@
 //! `/dev/fuse`: each read gives one request, and each write is one answer.
 
 use std::{
-    cell::RefCell,
     io::{self, IoSlice},
     os::fd::{AsFd, BorrowedFd, OwnedFd},
-    rc::Rc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use daos::Bytes;
 use rustix::io::Errno;
 use zerocopy::{FromBytes, IntoBytes};
 
@@ -20,12 +20,51 @@ const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX as usize + 4096;
 const COPIED_BYTES_MAX: usize = 64 << 10;
 const SPARE_BUFFERS_MAX: usize = 8;
 
-type Buffers = Rc<RefCell<Vec<Vec<u8>>>>;
+/// Buffers for requests to come. One thread may fill a buffer, and another one drop it.
+#[derive(Default)]
+struct Spare(Mutex<Vec<Vec<u8>>>);
 
-/// The connection to the kernel of one mount.
+impl Spare {
+    fn buffers(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self) -> Vec<u8> {
+        let spare = self.buffers().pop();
+        spare.unwrap_or_else(|| vec![0; BUFFER_BYTES])
+    }
+
+    fn keep(&self, buffer: Vec<u8>) {
+        let mut buffers = self.buffers();
+        if buffers.len() < SPARE_BUFFERS_MAX {
+            buffers.push(buffer);
+        }
+    }
+}
+
+/// The buffer of a large request. It is spare again when it is dropped.
+struct Filled {
+    buffer: Vec<u8>,
+    len: usize,
+    home: Arc<Spare>,
+}
+
+impl AsRef<[u8]> for Filled {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer[..self.len]
+    }
+}
+
+impl Drop for Filled {
+    fn drop(&mut self) {
+        self.home.keep(std::mem::take(&mut self.buffer));
+    }
+}
+
+/// The connection to the kernel of one mount. Any thread may read a request, and any may answer it.
 pub struct Device {
     descriptor: OwnedFd,
-    spare: Buffers,
+    spare: Arc<Spare>,
 }
 
 /// The result of a read of the device.
@@ -40,30 +79,41 @@ impl Device {
     /// Takes a mounted descriptor. Reads do not block from now on.
     pub fn new(descriptor: OwnedFd) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&descriptor, true)?;
-        Ok(Self { descriptor, spare: Buffers::default() })
+        Ok(Self { descriptor, spare: Arc::default() })
     }
 
     /// Reads the next request, if there is one.
     pub fn receive(&self) -> io::Result<Received> {
-        let mut spare = self.spare.borrow_mut();
-        if spare.is_empty() {
-            spare.push(vec![0; BUFFER_BYTES]);
-        }
-        let buffer = spare.last_mut().expect("not empty");
-        let len = match rustix::io::read(&self.descriptor, &mut buffer[..]) {
-            Ok(len) => len,
+        let mut buffer = self.spare.take();
+        let read = match rustix::io::read(&self.descriptor, &mut buffer[..]) {
+            Ok(len) if len > COPIED_BYTES_MAX => {
+                Ok(Bytes::from_owner(Filled { buffer, len, home: self.spare.clone() }))
+            }
+            read => {
+                let copy = read.map(|len| Bytes::copy_from_slice(&buffer[..len]));
+                self.spare.keep(buffer);
+                copy
+            }
+        };
+        let bytes = match read {
+            Ok(bytes) => bytes,
             // ENOENT: the request was withdrawn while it was read.
             Err(Errno::AGAIN | Errno::INTR | Errno::NOENT) => return Ok(Received::Nothing),
             Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(Received::End),
             Err(error) => return Err(error.into()),
         };
-        let (header, _) = InHeader::read_from_prefix(&buffer[..len])
+        let (header, _) = InHeader::read_from_prefix(&bytes)
             .map_err(|_| io::Error::other("the kernel sent a request without a header"))?;
-        let (bytes, home) = match len <= COPIED_BYTES_MAX {
-            true => (buffer[..len].to_vec(), None),
-            false => (spare.pop().expect("not empty"), Some(self.spare.clone())),
-        };
-        Ok(Received::Request(Request { header, bytes, len, home }))
+        Ok(Received::Request(Request { header, bytes }))
+    }
+
+    /// Answers a request with a body in parts. Fails if the kernel no longer waits for it.
+    pub fn answer_with_parts(&self, unique: u64, parts: &[Bytes]) -> Result<(), Errno> {
+        let len = size_of::<OutHeader>() + parts.iter().map(Bytes::len).sum::<usize>();
+        let header = OutHeader { len: len as u32, error: 0, unique };
+        let slices =
+            [header.as_bytes()].into_iter().chain(parts.iter().map(|part| &part[..])).map(IoSlice::new);
+        rustix::io::writev(self, &Vec::from_iter(slices)).map(drop)
     }
 
     /// Answers a request with a body or an error number. Fails if the kernel no longer waits for it.
@@ -90,23 +140,17 @@ pub(super) fn send(device: BorrowedFd<'_>, unique: u64, error: i32, body: &[u8])
 /// One request of the kernel.
 pub struct Request {
     pub header: InHeader,
-    bytes: Vec<u8>,
-    len: usize,
-    /// Where `bytes` returns to, if it is a whole buffer.
-    home: Option<Buffers>,
+    bytes: Bytes,
 }
 
 impl Request {
     pub fn arguments(&self) -> Arguments<'_> {
-        Arguments(&self.bytes[size_of::<InHeader>()..self.len])
+        Arguments(&self.bytes[size_of::<InHeader>()..])
     }
-}
 
-impl Drop for Request {
-    fn drop(&mut self) {
-        if let Some(home) = self.home.take().filter(|home| home.borrow().len() < SPARE_BUFFERS_MAX) {
-            home.borrow_mut().push(std::mem::take(&mut self.bytes));
-        }
+    /// Some bytes of its [arguments](Self::arguments), without a copy.
+    pub fn share(&self, part: &[u8]) -> Bytes {
+        self.bytes.slice_ref(part)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     ffi::CString,
-    fs::File,
+    fs::{self, File},
     io::{self, IoSliceMut},
     mem::MaybeUninit,
     os::{
@@ -14,11 +14,14 @@ use std::{
 };
 
 use rustix::{
+    fs::{AtFlags, CWD, StatxFlags, statx},
     io::Errno,
     mount::{MountFlags, UnmountFlags},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     process::{getgid, getuid},
 };
+
+use super::device::TRANSFER_BYTES_MAX;
 
 const HELPER: &str = "fusermount3";
 
@@ -37,6 +40,18 @@ pub fn mount(place: &Path, options: &Options<'_>) -> io::Result<OwnedFd> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => mount_by_helper(place, options),
         mounted => mounted,
     }
+}
+
+/// Has the kernel read ahead in the largest requests. The answer to `INIT` can only lower its 128 KiB, so this follows it. It takes root.
+pub fn widen_read_ahead(place: &Path) -> io::Result<()> {
+    // Without these flags the kernel would ask the mount, which does not serve yet.
+    let root = statx(CWD, place, AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT, StatxFlags::empty())?;
+    let setting = format!("/sys/class/bdi/{}:{}/read_ahead_kb", root.stx_dev_major, root.stx_dev_minor);
+    // If the mount has gone already, this is the folder below. A disk's setting must stay.
+    if root.stx_dev_major == 0 {
+        fs::write(setting, (TRANSFER_BYTES_MAX >> 10).to_string())?;
+    }
+    Ok(())
 }
 
 /// Takes the mount out of the tree. It ends when its last file is closed.

@@ -8,6 +8,7 @@ mod caching;
 mod callers;
 mod common;
 mod damaged_pages;
+mod data_threads;
 mod destroy;
 mod epochs;
 mod exclusion;

@@ -40,7 +40,7 @@ pub fn patient_cluster(config: Config, bug: Option<Bug>) -> Cluster {
 
 /// Runs `first`, which calls its second argument right before a request. That request is applied, and its reply is lost. It is repeated after
 /// another client has run `meanwhile`.
-fn repeated<T: 'static, U: 'static>(
+pub fn repeated<T: 'static, U: 'static>(
     cluster: &Cluster,
     first: impl AsyncFnOnce(Client, Box<dyn Fn()>) -> T + 'static,
     meanwhile: impl AsyncFnOnce(Client) -> U + 'static,

@@ -6,16 +6,18 @@ use daos_dsm::{
     client::{ObjectIo, StagedWrite},
     rpc::object::{EPOCH_NOW, flags},
 };
-use daos_xstream::{Clock, Env, IoBuffer, rpc::Status};
-use daos_xstream_sim::{Config, Loss, SimEnv};
+use daos_xstream::{Bug, Clock, Defect, Env, IoBuffer, rpc::Status};
+use daos_xstream_sim::{Config, Loss, SimEnv, Simulation};
 
 use crate::{
     common::{array, at},
-    once::patient_cluster,
+    once::{patient_cluster, repeated},
     timed,
 };
 
-const MIB: usize = 1 << 20;
+pub const MIB: usize = 1 << 20;
+/// The engine does not know `UPDATE_IF_STAGED`.
+pub const OLD_STAGING: Defect = Defect::Named("old-staging");
 
 async fn stage(io: &ObjectIo<SimEnv>, cell: usize, byte: u8, bytes: usize) -> Option<StagedWrite> {
     let data = IoBuffer::copy_of(&vec![byte; bytes]);
@@ -23,7 +25,7 @@ async fn stage(io: &ObjectIo<SimEnv>, cell: usize, byte: u8, bytes: usize) -> Op
 }
 
 /// The byte that fills a cell.
-async fn content(io: &ObjectIo<SimEnv>, cell: usize) -> u8 {
+pub async fn content(io: &ObjectIo<SimEnv>, cell: usize) -> u8 {
     let (found, read) =
         io.read(at(0, array(1)), EPOCH_NOW, None, (cell * MIB) as u64, IoBuffer::zeroed(MIB)).await;
     read.expect("read");
@@ -104,4 +106,66 @@ fn a_client_stages_a_limited_number_for_a_limited_time() {
             clock.sleep_until(clock.now() + Duration::from_secs(3)).await;
         }
     });
+}
+
+/// The bytes that a client exposes to write four staged cells, after `meanwhile`.
+fn exposed_for_four_cells(is_old: bool, meanwhile: impl AsyncFnOnce(&SimEnv, &Simulation) + 'static) -> u64 {
+    let cluster = patient_cluster(Config::default(), None);
+    let (node, sim) = (cluster.client(), cluster.sim.clone());
+    if is_old {
+        sim.plant(OLD_STAGING);
+    }
+    let own = node.clone();
+    cluster.run(&node, async move |client| {
+        let ((_handle, io), mut all) = (timed::open(&client).await, Vec::new());
+        for cell in 0..4 {
+            all.push(stage(&io, cell, 7, MIB).await.expect("staged"));
+        }
+        meanwhile(io.env(), &sim).await;
+        for staged in all {
+            io.write_staged(staged).await.expect("written");
+        }
+        let exposed = own.bytes_exposed();
+        for cell in 0..4 {
+            assert_eq!(content(&io, cell).await, 7);
+        }
+        exposed / MIB as u64
+    })
+}
+
+/// Each cell was exposed again for its update, and so copied and encrypted twice.
+#[test]
+fn a_staged_cell_is_exposed_again_only_if_its_target_needs_that() {
+    assert_eq!(exposed_for_four_cells(false, async |_, _| {}), 4);
+    assert_eq!(exposed_for_four_cells(true, async |_, _| {}), 8, "an older engine");
+    assert_eq!(exposed_for_four_cells(false, async |_, sim| sim.plant(OLD_STAGING)), 8, "one takes over");
+    let wait = async |env: &SimEnv, _: &Simulation| {
+        env.clock().sleep_until(env.clock().now() + Duration::from_secs(3)).await
+    };
+    assert_eq!(exposed_for_four_cells(false, wait), 8, "the data was dropped");
+}
+
+/// The reply to the update of a staged cell of 1s is lost. Another client writes 2s before it is repeated, now with its data.
+fn content_after_a_lost_reply(bug: Option<Bug>) -> u8 {
+    let config = Config { partition_breaks_ns: (1_000_000_000, 1_000_000_000), ..Config::default() };
+    let cluster = patient_cluster(config, bug);
+    let first = async |client, arm: Box<dyn Fn()>| {
+        let (_handle, io) = timed::open(&client).await;
+        let staged = stage(&io, 0, 1, MIB).await.expect("staged");
+        arm();
+        io.write_staged(staged).await.expect("written");
+    };
+    let meanwhile = async |client| {
+        let (_handle, io) = timed::open(&client).await;
+        assert_eq!(content(&io, 0).await, 1, "the first attempt was applied");
+        io.write_staged(stage(&io, 0, 2, MIB).await.expect("staged")).await.expect("written");
+    };
+    repeated(&cluster, first, meanwhile);
+    cluster.run(&cluster.client(), async |client| content(&timed::open(&client).await.1, 0).await)
+}
+
+#[test]
+fn a_staged_write_is_applied_once() {
+    assert_eq!(content_after_a_lost_reply(None), 2);
+    assert_eq!(content_after_a_lost_reply(Some(Bug::ForgottenCall)), 1, "the check sees nothing");
 }

@@ -9,7 +9,7 @@
 //! * All callers of one world share the table, because they share the fabric's peers. Engines close nothing: they use no container handle.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::BTreeMap,
     pin::Pin,
     rc::{Rc, Weak},
@@ -17,6 +17,8 @@ use std::{
 };
 
 use daos_xstream::{Address, Class, Clock, Defect, Env, PeerId, Spawn, rpc::Endpoint};
+
+use crate::client::data_threads::DataThreads;
 
 /// Canary: the connection to the leader is closed like any other.
 const IDLE_LEADER: Defect = Defect::Named("idle-leader");
@@ -29,6 +31,7 @@ const IDLE_TICKS: u32 = 6;
 /// A connection to one xstream.
 pub struct Connection {
     pub peer: PeerId,
+    address: Address,
     state: Cell<State>,
     holds: Cell<u32>,
     /// Ticks since the last hold has ended.
@@ -82,6 +85,11 @@ impl Hold {
         self.0.peer
     }
 
+    /// Where the connection leads.
+    pub fn address(&self) -> &Address {
+        &self.0.address
+    }
+
     /// The connection, without a hold.
     pub fn connection(&self) -> Rc<Connection> {
         self.0.clone()
@@ -119,6 +127,7 @@ pub struct Connections<E: Env> {
     endpoint: Endpoint<E>,
     all: RefCell<BTreeMap<PeerId, Rc<Connection>>>,
     is_watched: Cell<bool>,
+    pub data_threads: OnceCell<Rc<DataThreads<E>>>,
 }
 
 impl<E: Env> Connections<E> {
@@ -126,8 +135,8 @@ impl<E: Env> Connections<E> {
     pub fn of(endpoint: &Endpoint<E>) -> Rc<Self> {
         let locals = endpoint.env().locals();
         locals.get().unwrap_or_else(|| {
-            let (all, is_watched) = Default::default();
-            let connections = Rc::new(Self { endpoint: endpoint.clone(), all, is_watched });
+            let (all, is_watched, data_threads) = Default::default();
+            let connections = Rc::new(Self { endpoint: endpoint.clone(), all, is_watched, data_threads });
             locals.insert(connections.clone());
             connections
         })
@@ -137,7 +146,15 @@ impl<E: Env> Connections<E> {
     pub fn hold(&self, peer: PeerId, address: &Address) -> Hold {
         // Shared memory needs no pings, and a node has few targets.
         let state = Cell::new(if address.fabric() == "local" { State::Kept } else { State::Open });
-        let new = || Rc::new(Connection { peer, state, holds: Cell::new(0), ticks: Cell::new(0) });
+        let new = || {
+            Rc::new(Connection {
+                peer,
+                address: address.clone(),
+                state,
+                holds: Cell::new(0),
+                ticks: Cell::new(0),
+            })
+        };
         Hold::of(self.all.borrow_mut().entry(peer).or_insert_with(new))
     }
 
@@ -145,6 +162,7 @@ impl<E: Env> Connections<E> {
     pub fn disconnect(&self, peer: PeerId) {
         self.all.borrow_mut().remove(&peer);
         self.endpoint.disconnect(peer);
+        self.data_threads.get().inspect(|threads| threads.disconnect(peer));
     }
 
     /// Has idle connections closed, for as long as any could become idle.

@@ -92,13 +92,24 @@ impl<E: Env> ContainerHandle<E> {
 
     /// The snapshot that it reads, if it reads a copy.
     pub async fn shown(&self) -> Result<Option<Epoch>, DsmError> {
-        if matches!(self.0.view.get(), View::Copy(_, until) if until <= self.caller().env().clock().now()) {
+        if self.shown_now().is_none() {
             self.copy_state().await?;
         }
-        Ok(match self.0.view.get() {
+        Ok(self.shown_last())
+    }
+
+    /// The same without a request. `None` if it takes one.
+    pub(in crate::client) fn shown_now(&self) -> Option<Option<Epoch>> {
+        let is_old =
+            matches!(self.0.view.get(), View::Copy(_, until) if until <= self.caller().env().clock().now());
+        (!is_old).then(|| self.shown_last())
+    }
+
+    fn shown_last(&self) -> Option<Epoch> {
+        match self.0.view.get() {
             View::Copy(shown, _) if !self.caller().env().planted(Bug::UnpinnedCopy) => Some(shown),
             _ => None,
-        })
+        }
     }
 
     /// The same for a request about an object. Refuses one that `changes` a copy.

@@ -1,5 +1,7 @@
 //! One request to a target: it is repeated until it is answered, and follows the pool map meanwhile.
 
+use std::time::Duration;
+
 use daos_xstream::{
     Access, Address, Env, IoBuffer, RemoteBuffer, Time, boxed,
     rpc::{Call, Opcode, OrderedCall, Reply, RpcError, Status},
@@ -21,10 +23,25 @@ use crate::{
 
 impl<E: Env> ObjectIo<E> {
     /// Sends a request until it is answered, and lends `bulk` out for each attempt.
-    pub(super) async fn exchange(
+    #[inline]
+    pub(super) fn exchange(
         &self,
-        mut at: ObjectAddress,
+        at: ObjectAddress,
         procedure: u8,
+        bulk: Option<(IoBuffer, Access)>,
+        encode: &dyn Fn(&mut Vec<u8>, Option<RemoteBuffer>),
+    ) -> impl Future<Output = (Option<IoBuffer>, Result<Reply, DsmError>)> {
+        self.exchange_after(None, at, procedure, bulk, encode)
+    }
+
+    /// The same for a call that has `spent` some of its time.
+    ///
+    /// Only the first attempt of `UPDATE_IF_STAGED` is one. The others are `UPDATE_STAGED`, with the same call number.
+    pub(super) async fn exchange_after(
+        &self,
+        spent: Option<&Duration>,
+        mut at: ObjectAddress,
+        mut procedure: u8,
         mut bulk: Option<(IoBuffer, Access)>,
         encode: &dyn Fn(&mut Vec<u8>, Option<RemoteBuffer>),
     ) -> (Option<IoBuffer>, Result<Reply, DsmError>) {
@@ -50,21 +67,25 @@ impl<E: Env> ObjectIo<E> {
             if changes { Some(OrderedCall::begin(self.container.caller().endpoint()).await) } else { None };
         let mut body = self.shared.scratch.borrow_mut().pop().unwrap_or_default();
         let mut patience = self.container.caller().patience();
+        if let Some(spent) = spent {
+            patience.spend(*spent);
+        }
         // Kept until the call has ended: a repetition has the same number.
         let call = match (changes && self.container.is_timed()).then(|| self.shared.calls.begin()).transpose()
         {
             Ok(call) => call,
             Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),
         };
+        let is_transaction = procedure == procedure::TRANSACT;
         let encode = |body: &mut Vec<u8>, remote| {
             encode(body, remote);
             if let Some(shown) = shown {
                 crate::rpc::history::limit_epoch(body, shown);
             }
             if let Some(call) = &call {
-                let place = if procedure == procedure::TRANSACT { 0 } else { CALL_PLACE };
+                let place = if is_transaction { 0 } else { CALL_PLACE };
                 set_call(body, place, call.number());
-                if self.container.stores_gathered() && procedure != procedure::TRANSACT {
+                if self.container.stores_gathered() && !is_transaction {
                     set_gathered(body, true);
                 }
             }
@@ -92,8 +113,17 @@ impl<E: Env> ObjectIo<E> {
                     patience.hurry();
                     Verdict::Again
                 }
+                // An engine of an older release has taken the vpool over.
+                RpcError::Refused { status: Status::NO_SUCH_PROCEDURE, .. }
+                    if procedure == procedure::UPDATE_IF_STAGED =>
+                {
+                    Verdict::Again
+                }
                 error => judge(error),
             };
+            if procedure == procedure::UPDATE_IF_STAGED {
+                procedure = procedure::UPDATE_STAGED;
+            }
             match verdict {
                 // Its engine may stand still, and another one serve in its place.
                 Verdict::Again if matches!(error, RpcError::TimedOut) => self.shared.lost.set(true),
@@ -154,7 +184,7 @@ impl<E: Env> ObjectIo<E> {
         };
         let endpoint = self.container.caller().endpoint();
         let _waiting = self.wait_for(at.ordinal);
-        let lent = match bulk.take() {
+        let lent = match bulk.take_if(|_| procedure != procedure::UPDATE_IF_STAGED) {
             None => None,
             Some((buffer, access)) => match endpoint.expose(peer, buffer, access) {
                 Ok((exposed, remote)) => Some((exposed, remote, access)),
@@ -173,12 +203,14 @@ impl<E: Env> ObjectIo<E> {
             }
             None => endpoint.call(peer, &call, &[body]).await,
         };
-        *bulk = lent.map(|(exposed, _, access)| (endpoint.withdraw(exposed, result.is_ok()), access));
+        if let Some((exposed, _, access)) = lent {
+            *bulk = Some((endpoint.withdraw(exposed, result.is_ok()), access));
+        }
         result
     }
 
     /// Connection, rank and index of a target.
-    async fn target(&self, ordinal: u32, deadline: Time) -> Result<(Hold, u32, u32), RpcError> {
+    pub(super) async fn target(&self, ordinal: u32, deadline: Time) -> Result<(Hold, u32, u32), RpcError> {
         let map = self.follow_map();
         let Some(target) = map.targets().get(ordinal as usize) else {
             return Err(RpcError::Refused {

@@ -1,14 +1,18 @@
 //! Sending the data of a write ahead of the write itself.
 
 use daos_types::Epoch;
-use daos_xstream::{Access, Defect, Either, Env, IoBuffer, RemoteBuffer, Rng, race};
+use daos_xstream::{Access, Defect, Either, Env, IoBuffer, RemoteBuffer, Rng, boxed, race};
 
 use super::{
     DsmError, ObjectAddress, ObjectIo,
     limits::{check_length, overhead},
+    offload::Declined,
     procedure,
 };
-use crate::rpc::object::{UpdateRecord, encode_update, set_remote};
+use crate::{
+    client::data_threads::BulkRequest,
+    rpc::object::{UpdateRecord, encode_update, set_remote},
+};
 
 /// Canary: a cell counts as written when it is sealed.
 #[doc(hidden)]
@@ -17,17 +21,34 @@ pub const UNAWAITED_CELL: Defect = Defect::Named("unawaited-cell");
 /// A write to an array whose data may be on its target already. Nothing is changed before [`ObjectIo::write_staged`].
 #[derive(Debug)]
 pub struct StagedWrite {
-    at: ObjectAddress,
-    epoch: Epoch,
+    pub(super) at: ObjectAddress,
+    pub(super) epoch: Epoch,
     /// The update with its checksums, and the ticket.
-    body: Vec<u8>,
-    data: IoBuffer,
+    pub(super) body: Vec<u8>,
+    pub(super) data: IoBuffer,
+    /// The target has answered [`STAGED_FOR_HANDLE`](procedure::STAGED_FOR_HANDLE).
+    pub(super) is_for_handle: bool,
 }
 
-fn encode(body: &[u8]) -> impl Fn(&mut Vec<u8>, Option<RemoteBuffer>) {
+/// The body that stages `data`, and later writes it.
+pub(super) fn encode_staged(
+    (at, epoch, flags): (ObjectAddress, Epoch, u16),
+    offset: u64,
+    data: &IoBuffer,
+    ticket: u64,
+) -> Vec<u8> {
+    let (mut body, records) =
+        (Vec::new(), [UpdateRecord::Extent { key: b"", offset, data: data.as_slice() }]);
+    encode_update(&mut body, at.object, epoch, flags, b"", &records, Some(RemoteBuffer::default()));
+    body.extend(ticket.to_le_bytes());
+    body
+}
+
+/// Without an exposure the body names no memory, of the data's length.
+fn encode(body: &[u8], length: usize) -> impl Fn(&mut Vec<u8>, Option<RemoteBuffer>) {
     move |out, remote| {
         out.extend_from_slice(body);
-        set_remote(out, remote.unwrap_or_default());
+        set_remote(out, remote.unwrap_or(RemoteBuffer { length: length as u64, ..RemoteBuffer::default() }));
     }
 }
 
@@ -48,13 +69,25 @@ impl<E: Env> ObjectIo<E> {
         {
             return None;
         }
-        let mut body = Vec::new();
-        encode_update(&mut body, at.object, epoch, flags, b"", &records, Some(RemoteBuffer::default()));
-        body.extend(self.env().rng().next_u64().to_le_bytes());
+        let request = self.container.caller().bulk_request(data.len());
+        let data = match request.as_ref().and_then(BulkRequest::threads) {
+            None => data,
+            Some(threads) => match self.stage_by_job(threads, (at, epoch, flags), offset, data).await {
+                Ok(staged) => return Some(staged),
+                Err(Declined { buffer, spent }) if spent.is_zero() => buffer,
+                // That was its one try.
+                Err(_) => return None,
+            },
+        };
+        let (length, body) =
+            (data.len(), encode_staged((at, epoch, flags), offset, &data, self.env().rng().next_u64()));
         let (mut bulk, patience) = (Some((data, Access::Read)), self.container.caller().patience());
         let timing = (&patience, None);
-        self.attempt(at, procedure::STAGE, &mut bulk, &encode(&body), &mut Vec::new(), timing).await.ok()?;
-        Some(StagedWrite { at, epoch, body, data: bulk?.0 })
+        let reply = self
+            .attempt(at, procedure::STAGE, &mut bulk, &encode(&body, length), &mut Vec::new(), timing)
+            .await;
+        let is_for_handle = reply.ok()?.body() == procedure::STAGED_FOR_HANDLE;
+        Some(StagedWrite { at, epoch, body, data: bulk?.0, is_for_handle })
     }
 
     /// As [`write_staged`](Self::write_staged). If the target says that only its flush is left, `sealed` is called at that moment.
@@ -85,11 +118,19 @@ impl<E: Env> ObjectIo<E> {
 
     /// Makes a staged write, with the outcomes of [`write`](Self::write). A target that has dropped the data fetches it again.
     pub async fn write_staged(&self, staged: StagedWrite) -> Result<(), DsmError> {
-        let StagedWrite { at, epoch, body, data } = staged;
-        self.check_held(epoch)?;
-        self.exchange(at, procedure::UPDATE_STAGED, Some((data, Access::Read)), &encode(&body))
-            .await
-            .1
-            .map(drop)
+        self.update_staged(staged).await.1
+    }
+
+    /// The same, and the buffer comes back.
+    #[boxed]
+    pub(super) async fn update_staged(&self, staged: StagedWrite) -> (IoBuffer, Result<(), DsmError>) {
+        let StagedWrite { at, epoch, body, data, is_for_handle } = staged;
+        if let Err(error) = self.check_held(epoch) {
+            return (data, Err(error));
+        }
+        let procedure = if is_for_handle { procedure::UPDATE_IF_STAGED } else { procedure::UPDATE_STAGED };
+        let encode = encode(&body, data.len());
+        let (data, result) = self.exchange(at, procedure, Some((data, Access::Read)), &encode).await;
+        (data.unwrap_or_else(|| IoBuffer::zeroed(0)), result.map(drop))
     }
 }

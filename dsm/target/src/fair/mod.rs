@@ -21,7 +21,7 @@ use daos_dsm::rpc::{
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{
-    Class, Clock, Defect, Env, PeerId, Spawn,
+    Class, Clock, Defect, Env, Spawn,
     rpc::{Responder, Status},
 };
 use uuid::Uuid;
@@ -187,7 +187,7 @@ impl<E: Env> ObjectService<E> {
         if lane_of(procedure) == Lane::Ordinary {
             let base =
                 self.target.shared.shares.scheduler.request_kib(&handle.tenant, self.env.clock().recent());
-            responder.weigh(handle.tenant.load(), base + data_kib(handle, procedure, body, responder.peer()));
+            responder.weigh(handle.tenant.load(), base + data_kib(handle, procedure, body));
         }
         self.serve(handle, procedure, body, responder);
     }
@@ -212,7 +212,7 @@ fn lane_of(procedure: u8) -> Lane {
 }
 
 /// What the data of a request weighs. A malformed request is refused at once, so its weight does not matter.
-fn data_kib<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8], peer: PeerId) -> u32 {
+fn data_kib<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8]) -> u32 {
     let parse = |kind, body| ObjectRequest::parse(kind, body).ok();
     let bytes = match procedure {
         procedures::UPDATE => parse(Procedure::Update, body).map(|request| request.data_length()),
@@ -220,7 +220,7 @@ fn data_kib<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8], peer: PeerId
             body.split_last_chunk().and_then(|(update, ticket)| {
                 let request = parse(Procedure::Update, update)?;
                 let is_stored = procedure == procedures::UPDATE_STAGED
-                    && handle.staging.has(peer, u64::from_le_bytes(*ticket), &request);
+                    && handle.staging.has(u64::from_le_bytes(*ticket), &request);
                 (!is_stored).then(|| request.data_length())
             })
         }

@@ -76,6 +76,7 @@ impl<E: Env> Service<E> for Router<E> {
             (object_procedure::LONG_READ, "long_read"),
             (object_procedure::AWAIT_SEALED, "await_sealed"),
             (object_procedure::OPEN, "open"),
+            (object_procedure::UPDATE_IF_STAGED, "update_if_staged"),
         ]
     }
 

@@ -196,12 +196,12 @@ impl<E: Env> ObjectService<E> {
         }
     }
 
-    /// Pulls the data from the client, unless it is staged under `ticket`. Then updates.
+    /// Updates with the data that is staged under `ticket`. Without that it pulls the data from the client, if it may.
     pub(super) fn update_by_bulk(
         &self,
         handle: &Rc<Handle<E>>,
         body: &[u8],
-        ticket: Option<u64>,
+        (ticket, may_pull): (Option<u64>, bool),
         responder: Responder<E>,
     ) {
         let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
@@ -210,14 +210,14 @@ impl<E: Env> ObjectService<E> {
                 let request = ObjectRequest::parse(Procedure::Update, &body)?;
                 let change = Change::One(Procedure::Update, &request);
                 let _pending = service.admit_change(&handle, request.call(), change, &responder).await?;
-                let staged =
-                    ticket.and_then(|ticket| handle.staging.take(responder.peer(), ticket, &request));
-                let making = ticket
-                    .filter(|_| staged.is_some())
-                    .map(|ticket| handle.staging.begin(responder.peer(), ticket));
+                let staged = ticket.and_then(|ticket| handle.staging.take(ticket, &request));
+                let making = ticket.filter(|_| staged.is_some()).map(|ticket| handle.staging.begin(ticket));
                 // The room is held until the end: the data is in memory for that long.
                 let (stored, _room) = match staged {
                     Some(stored) => (stored, None),
+                    None if !may_pull => {
+                        return Err(Refusal::new(Status::TRY_AGAIN, "the staged data is gone"));
+                    }
                     None => {
                         let room = service.target.room_to_write(&responder, request.data_length()).await;
                         let buffer = service.pull(&handle, &request, &responder).await?;

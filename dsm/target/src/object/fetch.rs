@@ -29,6 +29,8 @@ const PIECE_BYTES: usize = size_of::<FetchedPiece>();
 const LOADS_AT_ONCE: usize = 8;
 /// Bytes that are brought to the client while the next ones are loaded.
 const PART_BYTES: u64 = 256 << 10;
+/// The same for the far tier. Each part is one request to each engine that holds cells of it.
+const FAR_PART_BYTES: u64 = 1 << 20;
 
 /// Everything that a fetch found.
 #[derive(Default)]
@@ -319,7 +321,7 @@ fn find_extent<E: Env>(
             let comes_here = !request.is_bulk() && !request.has(flags::PLACES);
             let parts = match &piece.content {
                 Fetched::Value(PieceData { data: Data::Stored(block), .. }) if request.is_bulk() => {
-                    block.parts(PART_BYTES)
+                    block.parts(if block.is_far() { FAR_PART_BYTES } else { PART_BYTES })
                 }
                 _ => Vec::new(),
             };

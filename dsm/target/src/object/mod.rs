@@ -60,6 +60,7 @@ mod width;
 pub use change::Failed;
 use pieces::Window;
 pub(super) use scans::Scans;
+use staging::OLD_STAGING;
 pub(super) use staging::Staging;
 pub(super) use watching::watch_of;
 pub use width::UNSETTLED_WIDTH;
@@ -154,7 +155,12 @@ impl<E: Env> ObjectService<E> {
         let (mut proper, mut ticket) = (body, None);
         let kind = match procedure {
             object_procedure::UPDATE => Procedure::Update,
-            object_procedure::STAGE | object_procedure::UPDATE_STAGED => {
+            object_procedure::UPDATE_IF_STAGED if self.env.has_defect(OLD_STAGING) => {
+                return responder.fail(Status::NO_SUCH_PROCEDURE, "");
+            }
+            object_procedure::STAGE
+            | object_procedure::UPDATE_STAGED
+            | object_procedure::UPDATE_IF_STAGED => {
                 let Some((update, last)) = body.split_last_chunk() else {
                     return responder.fail(Status::INVALID, "shorter than its ticket");
                 };
@@ -221,7 +227,10 @@ impl<E: Env> ObjectService<E> {
             return self.stage(handle, proper, ticket, responder);
         }
         match kind {
-            Procedure::Update if request.is_bulk() => self.update_by_bulk(handle, proper, ticket, responder),
+            Procedure::Update if request.is_bulk() => {
+                let may_pull = procedure != object_procedure::UPDATE_IF_STAGED;
+                self.update_by_bulk(handle, proper, (ticket, may_pull), responder);
+            }
             Procedure::Fetch => self.begin_fetch(handle, &request, body, responder),
             Procedure::Query => self.query(handle, &request, body, responder),
             _ => self.change(handle, kind, &request, proper, responder),

@@ -5,22 +5,26 @@
 //!
 //! # Invariants
 //!
-//! * Staging changes nothing that can be read, and promises nothing. An update whose extent is gone pulls its data as any other does.
+//! * Staging changes nothing that can be read, and promises nothing. An update whose extent is gone pulls its data, or is refused.
 //! * So a staged extent may be dropped at any time. That happens when its handle ends, when a write finds no space, and after [`KEPT_FOR`].
-//! * An extent is only given to the connection that has staged it, for the same place of the same object.
+//! * An extent is only given to its handle, for its ticket and the same place of the same object. The connection may be another one:
+//!   a client's data threads stage, and its main thread updates.
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::{Rc, Weak},
     time::Duration,
 };
 
-use daos_dsm::rpc::object::{ObjectRequest, Procedure, RecordKind};
+use daos_dsm::rpc::{
+    object::{ObjectRequest, Procedure, RecordKind},
+    object_procedure::STAGED_FOR_HANDLE,
+};
 use daos_dsm_base::refusal::Refusal;
 use daos_types::ObjectId;
 use daos_xstream::{
-    Class, Clock, Env, PeerId, Spawn, Time,
+    Class, Clock, Defect, Env, PeerId, Spawn, Time,
     rpc::{Responder, Status},
     sync::Notify,
     timeout,
@@ -40,27 +44,33 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Extents that one connection may have staged through one handle.
 const STAGED_MAX: usize = 64;
 
+/// For the simulator: the target is one of release 0.3.0, which does not know `UPDATE_IF_STAGED`.
+pub(super) const OLD_STAGING: Defect = Defect::Named("old-staging");
+
 /// Object, offset and length.
 type Place = (ObjectId, u64, u64);
 
 struct Staged {
+    peer: PeerId,
     place: Place,
     data: Pulled,
     since: Time,
 }
 
-/// The staged extents of one handle, by connection and ticket.
+/// The staged extents of one handle, by ticket.
 #[derive(Default)]
 pub(crate) struct Staging {
-    extents: RefCell<BTreeMap<(PeerId, u64), Staged>>,
+    extents: RefCell<BTreeMap<u64, Staged>>,
+    /// The same by the connection that has staged them, for its limit.
+    tickets: RefCell<BTreeSet<(PeerId, u64)>>,
     is_swept: Cell<bool>,
     /// The updates that have taken their extent, and whether each is sealed.
-    making: RefCell<BTreeMap<(PeerId, u64), bool>>,
+    making: RefCell<BTreeMap<u64, bool>>,
     changed: Notify,
 }
 
 /// The update of a staged extent, until it is answered.
-pub(super) struct Making<'a>(&'a Staging, (PeerId, u64));
+pub(super) struct Making<'a>(&'a Staging, u64);
 
 impl Making<'_> {
     pub fn sealed(&self) {
@@ -84,32 +94,29 @@ fn place_of(request: &ObjectRequest<'_>) -> Option<Place> {
 
 impl Staging {
     /// The data of an update, if it was staged and is still there.
-    pub(super) fn take(&self, peer: PeerId, ticket: u64, request: &ObjectRequest<'_>) -> Option<Pulled> {
-        let staged = self.extents.borrow_mut().remove(&(peer, ticket))?;
+    pub(super) fn take(&self, ticket: u64, request: &ObjectRequest<'_>) -> Option<Pulled> {
+        let staged = self.remove(ticket)?;
         debug_assert!(self.is_swept.get(), "no task would have dropped a staged extent");
         (place_of(request) == Some(staged.place)).then_some(staged.data)
     }
 
     /// Whether [`take`](Self::take) would find the data.
-    pub(crate) fn has(&self, peer: PeerId, ticket: u64, request: &ObjectRequest<'_>) -> bool {
-        self.extents
-            .borrow()
-            .get(&(peer, ticket))
-            .is_some_and(|staged| place_of(request) == Some(staged.place))
+    pub(crate) fn has(&self, ticket: u64, request: &ObjectRequest<'_>) -> bool {
+        self.extents.borrow().get(&ticket).is_some_and(|staged| place_of(request) == Some(staged.place))
     }
 
-    pub(super) fn begin(&self, peer: PeerId, ticket: u64) -> Making<'_> {
-        self.making.borrow_mut().insert((peer, ticket), false);
-        Making(self, (peer, ticket))
+    pub(super) fn begin(&self, ticket: u64) -> Making<'_> {
+        self.making.borrow_mut().insert(ticket, false);
+        Making(self, ticket)
     }
 
     /// Waits until the update of a staged extent is sealed. False: nothing is known of it any more.
-    async fn is_sealed(&self, key: (PeerId, u64)) -> bool {
+    async fn is_sealed(&self, ticket: u64) -> bool {
         loop {
-            let making = self.making.borrow().get(&key).copied();
+            let making = self.making.borrow().get(&ticket).copied();
             match making {
                 Some(true) => return true,
-                None if !self.extents.borrow().contains_key(&key) => return false,
+                None if !self.extents.borrow().contains_key(&ticket) => return false,
                 _ => self.changed.notified().await,
             }
         }
@@ -117,11 +124,24 @@ impl Staging {
 
     /// Frees the blocks of all extents. Returns whether there were any.
     pub(crate) fn clear(&self) -> bool {
+        self.tickets.take();
         !self.extents.take().is_empty()
     }
 
+    fn insert(&self, ticket: u64, staged: Staged) {
+        self.remove(ticket);
+        self.tickets.borrow_mut().insert((staged.peer, ticket));
+        self.extents.borrow_mut().insert(ticket, staged);
+    }
+
+    fn remove(&self, ticket: u64) -> Option<Staged> {
+        let staged = self.extents.borrow_mut().remove(&ticket)?;
+        self.tickets.borrow_mut().remove(&(staged.peer, ticket));
+        Some(staged)
+    }
+
     fn check_room(&self, peer: PeerId) -> Result<(), Refusal> {
-        match self.extents.borrow().range((peer, 0)..=(peer, u64::MAX)).count() < STAGED_MAX {
+        match self.tickets.borrow().range((peer, 0)..=(peer, u64::MAX)).count() < STAGED_MAX {
             true => Ok(()),
             false => Err(Refusal::new(Status::LIMIT_REACHED, "too many extents are staged")),
         }
@@ -133,8 +153,10 @@ impl<E: Env> ObjectService<E> {
     pub(super) fn stage(&self, handle: &Rc<Handle<E>>, body: &[u8], ticket: u64, responder: Responder<E>) {
         let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
         self.env.scheduler().spawn(Class::Foreground, "stage an extent", async move {
-            let staged = service.pull_and_keep(&handle, &body, ticket, &responder).await;
-            answer(responder, staged);
+            match service.pull_and_keep(&handle, &body, ticket, &responder).await {
+                Ok(()) if !service.env.has_defect(OLD_STAGING) => responder.reply(&[STAGED_FOR_HANDLE]),
+                staged => answer(responder, staged),
+            }
         });
     }
 
@@ -145,7 +167,7 @@ impl<E: Env> ObjectService<E> {
         };
         let (env, handle) = (self.env.clone(), handle.clone());
         self.env.scheduler().spawn(Class::Foreground, "await a seal", async move {
-            let sealed = handle.staging.is_sealed((responder.peer(), ticket));
+            let sealed = handle.staging.is_sealed(ticket);
             let is_sealed = timeout(env.clock(), env.clock().now() + KEPT_FOR, sealed).await.unwrap_or(false);
             responder.reply(&[&[is_sealed.into()]]);
         });
@@ -181,8 +203,8 @@ impl<E: Env> ObjectService<E> {
         check_awaited(&self.env, responder)?;
         handle.check_open().map_err(|(status, text)| Refusal::new(status, text))?;
         handle.staging.check_room(responder.peer())?;
-        let staged = Staged { place, data, since: self.env.clock().now() };
-        handle.staging.extents.borrow_mut().insert((responder.peer(), ticket), staged);
+        let staged = Staged { peer: responder.peer(), place, data, since: self.env.clock().now() };
+        handle.staging.insert(ticket, staged);
         if !handle.staging.is_swept.replace(true) {
             let sweeping = sweep(self.env.clone(), Rc::downgrade(handle));
             self.env.scheduler().spawn(Class::Service, "drop staged extents", sweeping);
@@ -198,6 +220,7 @@ async fn sweep<E: Env>(env: E, handle: Weak<Handle<E>>) {
         let (Some(handle), now) = (handle.upgrade(), env.clock().now()) else { return };
         let mut extents = handle.staging.extents.borrow_mut();
         extents.retain(|_, staged| now.since(staged.since) < KEPT_FOR);
+        handle.staging.tickets.borrow_mut().retain(|(_, ticket)| extents.contains_key(ticket));
         if extents.is_empty() {
             return handle.staging.is_swept.set(false);
         }

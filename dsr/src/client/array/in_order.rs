@@ -12,7 +12,7 @@ use std::{cell, ops::Range};
 use daos_types::Epoch;
 use daos_xstream::{Bug, IoBuffer, both, boxed, join_all, sync::Notify};
 
-use super::{Array, DsrError, TargetObjects, all, end_of};
+use super::{Array, DsrError, TargetObjects, end_of};
 use crate::client::StagedWrite;
 
 /// Cells that are staged at once.
@@ -62,12 +62,13 @@ impl<T: TargetObjects> Array<T> {
             let written = if result.is_ok() { data.len() } else { 0 };
             return (data, written, result);
         };
+        let data = data.sharing();
         // Boxed: the futures of writes within one cell stay small.
         let (reached, result) = match Box::pin(self.write_cells(epoch, offset..end, &data, order)).await {
             Ok(()) => (end, Ok(())),
             Err((reached, error)) => (reached, Err(error)),
         };
-        (data, (reached - offset) as usize, result)
+        (data.end(), (reached - offset) as usize, result)
     }
 
     /// An error comes with the offset of the first byte that was not written.
@@ -86,11 +87,12 @@ impl<T: TargetObjects> Array<T> {
             let (start, end) = (cells[0].start, cells[cells.len() - 1].end);
             // If their targets cannot be told now, the writes themselves will say why.
             let pieces = self.pieces_to_write(start, end - start).await.unwrap_or_default();
-            let staging = pieces.iter().map(|(piece, shard)| {
-                self.0.targets().stage(*shard, epoch, piece.range.start, part(&piece.range))
-            });
-            let mut staged = all(staging.collect()).await.into_iter();
-            cells.iter().map(|cell| (cell.clone(), staged.next().flatten())).collect()
+            let stage_cell = async |cell: &Range<u64>| {
+                let holds = |piece: &Range<u64>| piece.start <= cell.start && cell.end <= piece.end;
+                let (_, shard) = pieces.iter().find(|(piece, _)| holds(&piece.range))?;
+                self.0.targets().stage(*shard, epoch, cell.start, part(cell)).await
+            };
+            cells.iter().cloned().zip(join_all(cells.iter().map(&stage_cell)).await).collect()
         };
         // A transactional container answers at the seal anyway.
         let overlaps = order == CellOrder::Visible && self.0.targets().is_timed();

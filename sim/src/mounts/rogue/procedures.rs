@@ -223,6 +223,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         object::QUERY => objects::query,
         object::STAGE => objects::staged,
         object::UPDATE_STAGED => objects::staged,
+        object::UPDATE_IF_STAGED => objects::staged,
         object::AWAIT_SEALED => objects::ticket,
         object::CHANGED_NAMES => any::<NamesRequest>,
         object::DIFFERENCES => any::<DifferencesRequest>,

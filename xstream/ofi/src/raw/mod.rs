@@ -23,7 +23,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_xstream::FabricError;
+use daos_xstream::{Access, FabricError};
 use libfabric_sys as fi;
 
 pub(crate) use memory::Pieces;
@@ -44,6 +44,17 @@ pub(crate) struct MemoryRules {
     virtual_addresses: bool,
     /// Regions must be bound to the endpoint and enabled.
     bind_to_endpoint: bool,
+    /// Each operation names the region of its own memory.
+    local: bool,
+}
+
+/// What a region is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// Peers read or write it.
+    Exposed(Access),
+    /// Only this port's own operations use it.
+    Local,
 }
 
 /// One open RDM endpoint with everything that belongs to it.
@@ -144,6 +155,17 @@ impl Port {
         self.closes_busy_connections
     }
 
+    /// Whether each operation needs a [local](Usage::Local) region. Otherwise libfabric registers memory for it, if it has to.
+    pub(crate) fn needs_local_regions(&self) -> bool {
+        self.memory_rules.local
+    }
+
+    fn descriptor(&self, region: Option<&Region>) -> *mut c_void {
+        assert!(region.is_some() || !self.memory_rules.local, "an operation lacks its region");
+        // SAFETY: the region is open.
+        region.map_or(ptr::null_mut(), |region| unsafe { fi::fi_mr_desc(region.region.as_ptr()) })
+    }
+
     /// Whether a message arrives after the writes that were begun before it.
     pub(crate) fn orders_sends_after_writes(&self) -> bool {
         self.orders_sends_after_writes
@@ -216,14 +238,21 @@ impl Port {
     /// The bytes stay valid and unchanged until the completion with `context`, or until the port is dropped.
     pub(crate) unsafe fn send(
         &self,
-        bytes: *const u8,
+        (bytes, region): (*const u8, Option<&Region>),
         length: usize,
         to: Destination,
         context: u64,
     ) -> Result<(), i32> {
         // SAFETY: the endpoint is open; the caller keeps the bytes.
         let code = unsafe {
-            fi::fi_send(self.endpoint.as_ptr(), bytes.cast(), length, ptr::null_mut(), to, number(context))
+            fi::fi_send(
+                self.endpoint.as_ptr(),
+                bytes.cast(),
+                length,
+                self.descriptor(region),
+                to,
+                number(context),
+            )
         };
         self.outcome(code, to)
     }
@@ -234,14 +263,19 @@ impl Port {
     ///
     /// The bytes stay valid, and nobody reads or writes them, until the completion with `context`, or until the port is
     /// dropped.
-    pub(crate) unsafe fn post_receive(&self, bytes: *mut u8, length: usize, context: u64) -> Result<(), i32> {
+    pub(crate) unsafe fn post_receive(
+        &self,
+        (bytes, region): (*mut u8, Option<&Region>),
+        length: usize,
+        context: u64,
+    ) -> Result<(), i32> {
         // SAFETY: the endpoint is open; the caller lends the bytes.
         let code = unsafe {
             fi::fi_recv(
                 self.endpoint.as_ptr(),
                 bytes.cast(),
                 length,
-                ptr::null_mut(),
+                self.descriptor(region),
                 fi::FI_ADDR_UNSPEC,
                 number(context),
             )
@@ -256,7 +290,7 @@ impl Port {
     /// As for [`Port::post_receive`].
     pub(crate) unsafe fn read(
         &self,
-        bytes: *mut u8,
+        (bytes, region): (*mut u8, Option<&Region>),
         length: usize,
         from: Destination,
         remote: (u64, u64),
@@ -269,7 +303,7 @@ impl Port {
                 self.endpoint.as_ptr(),
                 bytes.cast(),
                 length,
-                ptr::null_mut(),
+                self.descriptor(region),
                 from,
                 offset,
                 key,
@@ -286,7 +320,7 @@ impl Port {
     /// As for [`Port::send`].
     pub(crate) unsafe fn write(
         &self,
-        bytes: *const u8,
+        (bytes, region): (*const u8, Option<&Region>),
         length: usize,
         to: Destination,
         remote: (u64, u64),
@@ -295,9 +329,10 @@ impl Port {
         let (offset, key) = remote;
         let local = fi::iovec { iov_base: bytes.cast_mut().cast(), iov_len: length };
         let target = fi::fi_rma_iov { addr: offset, len: length, key };
+        let mut descriptor = self.descriptor(region);
         let message = fi::fi_msg_rma {
             msg_iov: &local,
-            desc: ptr::null_mut(),
+            desc: if region.is_some() { &raw mut descriptor } else { ptr::null_mut() },
             iov_count: 1,
             addr: to,
             rma_iov: &target,
@@ -373,19 +408,25 @@ impl Port {
         }
     }
 
-    /// Lets peers read, or write, `length` bytes at `bytes` by `key`.
+    /// Registers `length` bytes at `bytes`. If they are exposed, peers reach them by `key`.
     ///
     /// # Safety
     ///
     /// The bytes stay valid as long as the region lives, and until the peer has finished what it had begun before.
+    /// The memory of a local region need only stay while an operation uses it.
     pub(crate) unsafe fn register(
         self: &Rc<Self>,
         bytes: *mut u8,
         length: usize,
-        peer_writes: bool,
+        usage: Usage,
         key: u64,
     ) -> Result<Region, FabricError> {
-        let access = u64::from(if peer_writes { fi::FI_REMOTE_WRITE } else { fi::FI_REMOTE_READ });
+        let access = u64::from(match usage {
+            Usage::Exposed(Access::Read) => fi::FI_REMOTE_READ,
+            Usage::Exposed(Access::Write) => fi::FI_REMOTE_WRITE,
+            // Without FI_SEND, for which `ofi_rxm` would let peers read. Only messages beyond its eager limit need that.
+            Usage::Local => fi::FI_READ | fi::FI_WRITE,
+        });
         let mut region = ptr::null_mut();
         // SAFETY: the domain is open; the caller lends the bytes; one pointer is written.
         let code = unsafe {

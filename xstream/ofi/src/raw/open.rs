@@ -26,6 +26,8 @@ pub(crate) struct PortSpec<'a> {
     pub(crate) receive_queue: usize,
     /// Bytes that should go without a buffer of ours.
     pub(crate) inject_bytes: usize,
+    /// The caller can register the memory of each operation itself.
+    pub(crate) registers_locally: bool,
 }
 
 /// Owns libfabric's description of what there is.
@@ -111,8 +113,10 @@ fn find(spec: &PortSpec<'_>, order: u64) -> Result<Info, FabricError> {
         (*domain).threading = fi::fi_threading_FI_THREAD_DOMAIN;
         fi::daos_set_manual_progress(domain);
         (*domain).resource_mgmt = fi::fi_resource_mgmt_FI_RM_ENABLED;
+        let local = if spec.registers_locally { fi::FI_MR_LOCAL } else { 0 };
         (*domain).mr_mode =
-            (fi::FI_MR_VIRT_ADDR | fi::FI_MR_ALLOCATED | fi::FI_MR_PROV_KEY | fi::FI_MR_ENDPOINT) as i32;
+            (local | fi::FI_MR_VIRT_ADDR | fi::FI_MR_ALLOCATED | fi::FI_MR_PROV_KEY | fi::FI_MR_ENDPOINT)
+                as i32;
         (*wanted.fabric_attr).prov_name = libc::strdup(provider.as_ptr());
         let code = fi::fi_getinfo(
             fi::API_VERSION,
@@ -220,6 +224,7 @@ fn build(info: &Info, spec: &PortSpec<'_>, allowance: Option<Allowance>) -> Resu
                 provider_keys: mode & fi::FI_MR_PROV_KEY != 0,
                 virtual_addresses: mode & fi::FI_MR_VIRT_ADDR != 0,
                 bind_to_endpoint: mode & fi::FI_MR_ENDPOINT != 0,
+                local: spec.registers_locally && mode & fi::FI_MR_LOCAL != 0,
             },
             // A send to a machine that has lost its power may never end by itself. `verbs` cancels it with its connection.
             closes_busy_connections: passes_through || spec.provider.starts_with("verbs;ofi_rxm"),

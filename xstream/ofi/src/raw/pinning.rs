@@ -6,9 +6,10 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use daos_xstream::FabricError;
+use daos_xstream::{Access, FabricError};
 
-use super::Port;
+use super::{Port, Usage};
+use crate::kept::KEPT_BYTES_MAX;
 
 /// Pinned bytes that one endpoint needs: two pools of `ofi_rxm` with 17 MiB each, its queues, and transfers under way.
 const ENDPOINT_BYTES: u64 = 64 << 20;
@@ -20,13 +21,16 @@ pub(super) const ADVICE: &str = "raise the limit on locked memory: put \"* - mem
 static ENDPOINTS: AtomicU64 = AtomicU64::new(0);
 
 /// One endpoint's part of the process's limit on locked memory.
-pub(super) struct Allowance(());
+pub(super) struct Allowance {
+    /// That limit, in bytes.
+    limit: u64,
+}
 
 impl Allowance {
     /// Raises the limit as far as the process may. Refuses if that is too little: libfabric would then retry for ever.
     pub(super) fn take() -> Result<Self, FabricError> {
-        let (needed, allowance) =
-            ((ENDPOINTS.fetch_add(1, Ordering::Relaxed) + 1) * ENDPOINT_BYTES, Self(()));
+        let (needed, mut allowance) =
+            ((ENDPOINTS.fetch_add(1, Ordering::Relaxed) + 1) * ENDPOINT_BYTES, Self { limit: u64::MAX });
         let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
         // SAFETY: the first call writes one structure, and the second reads it.
         unsafe {
@@ -34,8 +38,12 @@ impl Allowance {
             limit.rlim_cur = limit.rlim_max;
             libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit);
         }
-        if limit.rlim_max >= needed || is_exempt(&fs::read_to_string("/proc/self/status").unwrap_or_default())
+        if limit.rlim_max != libc::RLIM_INFINITY
+            && !is_exempt(&fs::read_to_string("/proc/self/status").unwrap_or_default())
         {
+            allowance.limit = limit.rlim_max;
+        }
+        if allowance.limit >= needed {
             return Ok(allowance);
         }
         Err(FabricError::Failed(format!(
@@ -65,6 +73,12 @@ impl Port {
         self.allowance.is_some()
     }
 
+    /// Whether it drives a card, and all endpoints of the process could keep memory registered within its limit.
+    pub(crate) fn may_keep_regions(&self) -> bool {
+        let needed = ENDPOINTS.load(Ordering::Relaxed) * (ENDPOINT_BYTES + KEPT_BYTES_MAX);
+        self.allowance.as_ref().is_some_and(|allowance| allowance.limit >= needed)
+    }
+
     /// Refuses a port with a registration cache, whose keys go on working after their regions are closed.
     ///
     /// It has one if another library of the process has started libfabric before our variables were set.
@@ -74,8 +88,9 @@ impl Port {
         }
         let mut memory = vec![0_u8; 64];
         // SAFETY: the memory outlives both regions, and no peer learns their keys.
-        let [first, second] =
-            [1, 2].map(|key| unsafe { self.register(memory.as_mut_ptr(), memory.len(), false, key) });
+        let [first, second] = [1, 2].map(|key| unsafe {
+            self.register(memory.as_mut_ptr(), memory.len(), Usage::Exposed(Access::Read), key)
+        });
         if first?.key() != second?.key() {
             return Ok(());
         }

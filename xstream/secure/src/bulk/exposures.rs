@@ -75,17 +75,23 @@ impl Exposures {
         if self.open.contains_key(&place) {
             return Err((plain, FabricError::Busy));
         }
-        let ciphertext = match access {
-            Access::Write => self.buffer(plain.len()),
-            Access::Read => {
-                let mut sealed = self.buffer(sealed_length(length).expect("it is in memory") as usize);
-                secret.for_pulls(owner, serial, length).seal(plain.as_slice(), sealed.as_mut_slice());
-                sealed
+        let bytes = match access {
+            Access::Write => plain.len(),
+            Access::Read => sealed_length(length).expect("it is in memory") as usize,
+        };
+        let mut fill = |ciphertext: &mut [u8]| {
+            if access == Access::Read {
+                secret.for_pulls(owner, serial, length).seal(plain.as_slice(), ciphertext);
             }
         };
-        let exposed = match below.expose(peer, ciphertext, access) {
+        let exposed = below.expose_ciphertext(peer, (bytes, access), &mut fill).unwrap_or_else(|| {
+            let mut ciphertext = self.buffer(bytes);
+            fill(ciphertext.as_mut_slice());
+            below.expose(peer, ciphertext, access).map_err(|(_, error)| error)
+        });
+        let exposed = match exposed {
             Ok(exposed) => exposed,
-            Err((_, error)) => return Err((plain, error)),
+            Err(error) => return Err((plain, error)),
         };
         let RemoteBuffer { key, offset, .. } = below.remote(&exposed);
         let Some(offset) = name.attach(offset) else {
@@ -112,7 +118,7 @@ impl Exposures {
     /// Keeps the memory of an exposure that has ended for the next one.
     pub fn recycle(&mut self, ciphertext: IoBuffer) {
         let bytes: usize = self.spare.iter().chain([&ciphertext]).map(IoBuffer::capacity).sum();
-        if self.spare.len() < SPARE_BUFFERS_MAX && bytes <= SPARE_BYTES_MAX {
+        if !ciphertext.is_empty() && self.spare.len() < SPARE_BUFFERS_MAX && bytes <= SPARE_BYTES_MAX {
             self.spare.push(ciphertext);
         }
     }
