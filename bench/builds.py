@@ -42,19 +42,25 @@ def check_out(commit: str, tree: Path, repository: Path = REPOSITORY) -> None:
         run("git", "checkout", "--quiet", "--detach", commit, folder=tree)
 
 
-def programs_of(build: str, names: Sequence[str] = BENCHMARK_PROGRAMS) -> Path:
-    """A folder with these programs. `build` is that folder, or a commit of which only they are built."""
-    if Path(build).is_dir():
-        if missing := [name for name in names if not (Path(build) / name).is_file()]:
-            fail(f"{build} lacks {', '.join(missing)}")
-        return Path(build).resolve()
+def tree_of(build: str) -> Path:
+    """A clone at this commit."""
     parse = ["git", "rev-parse", "--quiet", "--verify", "--end-of-options", f"{build}^{{commit}}"]
     commit = subprocess.run(parse, cwd=REPOSITORY, capture_output=True, text=True, check=False).stdout.strip()
     if not commit:
         fail(f"{build!r} is neither a folder nor a commit of this clone")
     tree = REPOSITORY / "target/against" / commit[:12]
     check_out(commit, tree)
-    print(f"building {commit[:12]} in {tree} (some minutes, once)", file=sys.stderr)
+    return tree
+
+
+def programs_of(build: str, names: Sequence[str] = BENCHMARK_PROGRAMS) -> Path:
+    """A folder with these programs. `build` is that folder, or a commit of which only they are built."""
+    if Path(build).is_dir():
+        if missing := [name for name in names if not (Path(build) / name).is_file()]:
+            fail(f"{build} lacks {', '.join(missing)}")
+        return Path(build).resolve()
+    tree = tree_of(build)
+    print(f"building {tree.name} in {tree} (some minutes, once)", file=sys.stderr)
     chosen = [*(f"--package={package}" for package in PACKAGES), *(f"--bin={name}" for name in names if name != LIBRARY)]
     chosen += ["--package=daos-capi", "--lib"] * (LIBRARY in names)
     chosen += ["--package=daos-s3"] * ("daos_s3" in names)
