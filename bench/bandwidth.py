@@ -11,6 +11,7 @@ polling would otherwise count as work. With --all-cores only the rates mean some
 import argparse
 import importlib
 import json
+import mmap
 import os
 import statistics
 import time
@@ -23,10 +24,12 @@ from typing import TypeVar
 
 import rigs
 from builds import of_checkout
-from rigs import MIB, Cost, Rig, metered
+from rigs import MIB, Cluster, Cost, Rig, metered
 
 FILE_BYTES = 256 * MIB
 THREADS = 4
+# The pages that a system happens to get change its speed by a tenth. So new ones start after so many pairs.
+PAIRS_OF_A_SYSTEM = 2
 ALL_CORES = os.sched_getaffinity(0)
 # A name, and the figure of one pair.
 Figures = dict[str, float]
@@ -96,12 +99,14 @@ def cost_of(rig: Rig, source: str, case: Case, threads: int = 0) -> Cost:
         worker = stack.enter_context(rig.worker(case.interface, container, threads))
         # The largest reads all begin at 0, in the file's first block.
         calls, span = min(FILE_BYTES // case.length, 8192), case.length if case.length >= 64 * MIB else FILE_BYTES
+        # A virtual machine may have given its free pages to its host, and pays much for getting them back.
+        mmap.mmap(-1, 4 * FILE_BYTES, mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
         # It connects, and takes its buffers.
-        worker.run(case.kind, case.length, 2 * case.depth, case.depth, case.depth * case.length)
-        if case.interface == "mount" and case.kind == "read":
-            descriptor = os.open(rig.folder / "mount/file", os.O_RDONLY)
-            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-            os.close(descriptor)
+        for warm_up in [(2, 1, case.length)] if case.depth == 1 else [(calls, case.depth, span)] * 3:
+            worker.run(case.kind, case.length, *warm_up)
+            if case.interface == "mount" and case.kind == "read":
+                with (rig.folder / "mount/file").open("rb") as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         others = [*rig.engines, *{worker.process.pid} - {worker.client}]
         with metered(worker.client, others, calls * case.length) as cost:
             worker.run(case.kind, case.length, calls, case.depth, span)
@@ -111,8 +116,9 @@ def cost_of(rig: Rig, source: str, case: Case, threads: int = 0) -> Cost:
 class Pair:
     """Both builds, each with a filled container."""
 
-    def __init__(self, stack: ExitStack, programs: list[Path], way: str, targets: int) -> None:
-        self.rigs = [Rig(stack, folder, way, targets) for folder in programs]
+    def __init__(self, stack: ExitStack, programs: list[Path], way: str, targets: int, step: int) -> None:
+        """With a `step` of -1, their system starts first."""
+        self.rigs = [Rig(stack, folder, way, targets) for folder in programs[::step]][::step]
         self.sources = [stack.enter_context(filled(rig)) for rig in self.rigs]
         self.turn = 0
 
@@ -170,6 +176,28 @@ def beside_encoded_reads(pair: Pair) -> Figures:
     return {"p99, ms": ours * 1e3, "×": ours / theirs}
 
 
+def killed_engine(pair: Pair) -> Figures:
+    """Each run is one write of each caller. The engine that dies does not lead."""
+
+    def longest_seconds(rig: Rig, _: str) -> float:
+        assert isinstance(rig.system, Cluster)
+        rank, times = (rig.system.json("dmg", "system", "leader-query")["leader"] + 1) % 3, []
+        with rig.container() as container, rig.worker("C", container, THREADS) as worker:
+            for number in range(20):
+                begun = time.monotonic()
+                worker.begin("write", MIB, 16, 16, 16 * MIB)
+                if number == 10:
+                    rig.system.control("kill", rank)
+                worker.finish()
+                times.append(time.monotonic() - begun)
+            rig.system.control("start", rank)
+            rig.system.wait_for_copies("tank")
+        return max(times)
+
+    ours, theirs = pair.both(longest_seconds)
+    return {"longest wait, s": ours, "theirs": theirs}
+
+
 def null_targets(pair: Pair) -> Figures:
     rig = pair.rigs[0]
     pair.turn += 1
@@ -185,6 +213,7 @@ ROWS: dict[str, tuple[tuple[str, int], Callable[[Pair], Figures]]] = {
     "10,000 random faults of a mapping": (("local", 1), random_faults),
     "a small read beside encoded ones": (("encoded", 1), beside_encoded_reads),
     **{f"threads: {case}": ((case.way, THREADS), partial(with_threads, case)) for case in WITH_THREADS},
+    "threads: an engine is killed": (("replicated", 1), killed_engine),
     "threads: targets that take no data": (("encrypted", THREADS), null_targets),
 }
 
@@ -213,11 +242,14 @@ def main() -> None:
     if not options.all_cores:
         os.sched_setaffinity(0, {max(ALL_CORES)})
     for system in dict.fromkeys(system for system, _ in rows.values()):
-        with ExitStack() as stack:
-            pair = Pair(stack, programs, *system)
-            for name, (own, measure) in rows.items():
-                if own == system:
-                    report(name, [measure(pair) for _ in range(options.pairs)], options.json)
+        samples: dict[str, list[Figures]] = {name: [] for name, (own, _) in rows.items() if own == system}
+        for done in range(0, options.pairs, PAIRS_OF_A_SYSTEM):
+            with ExitStack() as stack:
+                pair = Pair(stack, programs, *system, (-1) ** (done // PAIRS_OF_A_SYSTEM))
+                for name, figures in samples.items():
+                    figures += [rows[name][1](pair) for _ in range(min(PAIRS_OF_A_SYSTEM, options.pairs - done))]
+        for name, figures in samples.items():
+            report(name, figures, options.json)
 
 
 if __name__ == "__main__":

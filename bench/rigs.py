@@ -25,6 +25,8 @@ MIB = 1 << 20
 MADV_POPULATE_WRITE = 23
 PACKAGES = (*builds.PACKAGES, "daos-capi", "daos-s3", "daos-python")
 PROGRAMS = ("daos_engine", "daos", "dmg", "dfuse", "daos_s3", "transfers", LIBRARY, "lib_daos.so")
+# Engines, and copies.
+CLUSTERS = {"encoded": (6, 2), "replicated": (3, 1)}
 WORKER = REPOSITORY / "bench/transfers.py"
 
 
@@ -110,16 +112,19 @@ class Worker:
 
 
 class Rig:
-    """A system of one build with the pool `tank`. `way` is `local`, `tcp`, `encrypted`, or `encoded`: six engines, and encrypted too."""
+    """A system of one build with the pool `tank`. `way` is `local`, `tcp` or `encrypted`, or one of `CLUSTERS`, which are encrypted too."""
 
     def __init__(self, stack: ExitStack, programs: Path, way: str, targets: int) -> None:
-        self.folder, self.programs = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))), programs
+        self.folder, self.programs = Path(stack.enter_context(tempfile.TemporaryDirectory())), programs
+        # How scattered small pages are would change the cost of a read by a third.
+        subprocess.check_call(["mount", "-t", "tmpfs", "-o", "huge=within_size,mode=700", "rig", self.folder])
+        stack.callback(subprocess.check_call, ["umount", "--lazy", self.folder])
         self.secret = self.folder / "secret"
         self.file_class = "EC_4P2GX" if way == "encoded" else "SX"
-        self.system = self._start_cluster(stack) if way == "encoded" else self._start_engine(stack, way, targets)
+        self.system = self._start_cluster(stack, *CLUSTERS[way]) if way in CLUSTERS else self._start_engine(stack, way, targets)
         self.system.run("dmg", "pool", "create", "--size", "2GiB", "tank")
         if isinstance(self.system, Cluster):
-            self.system.wait_for_copies("tank", 2)
+            self.system.wait_for_copies("tank", CLUSTERS[way][1])
         else:
             # The first write to a page of a tmpfs costs more than all else.
             for path in self.system.folder.glob("pools/*/*/*"):
@@ -146,10 +151,10 @@ class Rig:
         wait_until("pools are served", lambda: node.run("dmg", "pool", "list", check=False).returncode == 0)
         return node
 
-    def _start_cluster(self, stack: ExitStack) -> System:
+    def _start_cluster(self, stack: ExitStack, engines: int, copies: int) -> System:
         cluster = Cluster(self.folder / "engines", self.programs)
         stack.callback(cluster.stop)
-        cluster.start(6, copies=2, size_gib=3)
+        cluster.start(engines, copies, size_gib=3)
         return cluster
 
     @contextmanager

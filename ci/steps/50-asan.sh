@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the heap, the binding to libpmem and the windows of memory under AddressSanitizer: ci/steps/50-asan.sh [all | build]
 #
-# The rings and loans of data threads also run under ThreadSanitizer. The store's calls run on them under the same sanitizer while they are fuzzed (49-fuzz.sh). With
+# The rings and loans of data threads also run under ThreadSanitizer.
+# The store's calls run on the heap under AddressSanitizer while they are fuzzed (49-fuzz.sh). With
 # `all` the store's seeded tests do so too, which takes a quarter of an hour.
 set -euo pipefail
 cd "$(dirname "$0")/../.."

@@ -161,6 +161,9 @@ impl ClientEnv {
             }
             if world.tasks.run_ready() + world.tasks.ask_sources() > 0 {
                 idle_since = None;
+            } else if world.crowding.is_crowded(looked) {
+                // Others wait for the CPU, and each round makes system calls.
+                rounds |= ROUNDS_PER_CLOCK - 1;
             }
             rounds = rounds.wrapping_add(1);
             if !rounds.is_multiple_of(ROUNDS_PER_CLOCK) {

@@ -383,7 +383,7 @@ impl BlockRef {
         self.chunks.iter().find_map(|&(length, checksum)| {
             let begin = at;
             at += length as usize;
-            let is_intact = bytes.get(begin..at).is_some_and(|bytes| crc32c::crc32c(bytes) == checksum.0);
+            let is_intact = bytes.get(begin..at).is_some_and(|bytes| daos_crc::crc32c(bytes) == checksum.0);
             (!is_intact).then_some(begin)
         })
     }
@@ -393,7 +393,7 @@ impl BlockRef {
         let (mut at, mut is_right) = (first, true);
         for &(length, checksum) in &self.chunks[..] {
             is_right &=
-                splice(own, copy, at..at + length as usize, |bytes| crc32c::crc32c(bytes) == checksum.0);
+                splice(own, copy, at..at + length as usize, |bytes| daos_crc::crc32c(bytes) == checksum.0);
             at += length as usize;
         }
         // The first and the last block may hold bytes of others.
@@ -454,7 +454,7 @@ impl BlockRef {
                 if piece == 0 {
                     break;
                 }
-                sum = crc32c::crc32c_append(sum, &buffer.as_slice()[at..at + piece]);
+                sum = daos_crc::crc32c_append(sum, &buffer.as_slice()[at..at + piece]);
                 (at, left) = (at + piece, left - piece);
             }
             if is_same {

@@ -470,7 +470,7 @@ impl<E: Env> Pool<E> {
                     slice.loads.push(refer(position, vec![(version.length, Checksum(version.checksum))]));
                 } else if version.flags & PUNCHED == 0 {
                     slice.bytes += u64::from(version.length);
-                    if crc32c::crc32c(versions::inline_bytes(heap, place)?) != version.checksum {
+                    if daos_crc::crc32c(versions::inline_bytes(heap, place)?) != version.checksum {
                         return Err(Error::BadChecksum { place: "value", position: place });
                     }
                 }

@@ -9,7 +9,7 @@ mod parts;
 mod spare;
 
 pub use parts::{Around, Sharing};
-pub use spare::free_idle_buffers;
+pub use spare::{free_idle_buffers, keep_further_buffers};
 
 /// Alignment and unit of capacity of an [`IoBuffer`], and the unit of block media, in bytes.
 pub const BLOCK_BYTES: usize = 4096;

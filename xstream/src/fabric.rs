@@ -165,6 +165,12 @@ pub trait Fabric: 'static {
         false
     }
 
+    /// Whether a send to `peer` would surely be [busy](FabricError::Busy) now, so that preparing a message is a waste.
+    fn is_stalled(&self, peer: PeerId) -> bool {
+        let _ = peer;
+        false
+    }
+
     /// Sends the concatenation of `parts` as one message, and copies it before it returns. [`FabricError::Busy`] means
     /// that nothing was sent and the caller may try again after progress.
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError>;

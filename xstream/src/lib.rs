@@ -46,7 +46,7 @@ mod time;
 mod volume;
 
 pub use absent::{NoFabric, NoFile, NoMailbox, NoMedia};
-pub use buffer::{Around, BLOCK_BYTES, IoBuffer, Sharing, free_idle_buffers, is_zero};
+pub use buffer::{Around, BLOCK_BYTES, IoBuffer, Sharing, free_idle_buffers, is_zero, keep_further_buffers};
 pub use bug::{Bug, Defect};
 pub use combine::{Either, Elapsed, both, join_all, race, spawn_joined, submit_to, timeout};
 pub use commit::FileCommit;

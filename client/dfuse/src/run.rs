@@ -71,7 +71,13 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     let is_mounted = Arc::new(AtomicBool::new(true));
     unmount_on_signal(signals, place, is_mounted.clone())?;
     let tree = Rc::new(Tree::new(client.clone(), session, mount.clone(), features, invalidator));
-    let kernel = Kernel::serve(Relay::new(device, client.clone()), tree.clone(), mount.timeout)?;
+    let relay = Relay::new(device, client.clone());
+    tree.env.scheduler().spawn(
+        Class::Background,
+        "keep buffers",
+        keep_buffers(relay.clone(), tree.env.clone()),
+    );
+    let kernel = Kernel::serve(relay, tree.clone(), mount.timeout)?;
     tree.env.scheduler().spawn(Class::Foreground, "hello", say_hello(tree.clone(), is_mounted.clone()));
     if background::is_inside() {
         // Who has started this may have gone already.
@@ -209,6 +215,18 @@ fn unmount_on_signal(mut signals: Signals, place: PathBuf, is_mounted: Arc<Atomi
         }
     };
     thread::Builder::new().name("signals".to_owned()).spawn(wait).map(drop)
+}
+
+/// Keeps the memory of large requests and of reading ahead while they go on, because fresh memory costs more than filling it.
+async fn keep_buffers(relay: Rc<Relay>, env: daos::ClientEnv) {
+    const KEPT_BYTES: usize = 240 << 20;
+    const IDLE: Duration = Duration::from_secs(5);
+    daos_xstream::keep_further_buffers(KEPT_BYTES);
+    loop {
+        env.clock().sleep_until(env.clock().now() + IDLE).await;
+        daos_xstream::free_idle_buffers();
+        relay.device.free_idle_buffers();
+    }
 }
 
 /// Tells the services that the mount lives. Otherwise they would close its handle, some time after a restart of the engine.

@@ -12,7 +12,7 @@ pub const DAMAGED_TEXT: &str = "bulk data was damaged in transit; if this persis
 
 /// The checksum that travels with `bytes`.
 pub fn checksum(bytes: &[u8]) -> Checksum {
-    crc32c::crc32c(bytes).to_le_bytes()
+    daos_crc::crc32c(bytes).to_le_bytes()
 }
 
 /// Whether `bytes` have arrived as they were sent. Damage is logged.

@@ -44,13 +44,12 @@ impl<E: Env> Tier<E> {
     async fn has_its_end(&self, region: &Region, column: Column) -> Result<bool, Refusal> {
         self.tidy(column, Step::Probe).await?;
         let Some(index) = region.columns().iter().position(|other| *other == column) else { return Ok(true) };
-        let (used, blank) = (self.vpool.region_use(region.number)?, crc32c::crc32c(&vec![0; CELL_BYTES]));
+        let (used, blank) = (self.vpool.region_use(region.number)?, daos_crc::crc32c(&vec![0; CELL_BYTES]));
         for row in (0..used.len() as u32).rev().filter(|row| used[*row as usize]) {
             let checksum = self.vpool.region_checksums(region.number, row..row + 1)?[index];
             if checksum != blank {
-                return Ok(
-                    crc32c::crc32c(self.ask(column, Step::Read(row..row + 1)).await?.as_slice()) == checksum
-                );
+                return Ok(daos_crc::crc32c(self.ask(column, Step::Read(row..row + 1)).await?.as_slice())
+                    == checksum);
             }
         }
         Ok(true)

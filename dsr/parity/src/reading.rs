@@ -55,7 +55,7 @@ impl Rows {
     fn verify(&mut self, row: usize, columns: Columns) {
         let sums = &self.checksums[row * self.columns.len()..];
         let is_right =
-            |index: &usize| crc32c::crc32c(&self.cells[*index].as_slice()[cell(row)]) == sums[*index];
+            |index: &usize| daos_crc::crc32c(&self.cells[*index].as_slice()[cell(row)]) == sums[*index];
         self.right[row] |= set_of(members(columns).filter(is_right));
     }
 

@@ -82,7 +82,7 @@ impl<E: Env> Tier<E> {
                 padding.fill(0);
             }
             recipe.apply(&mut columns, row);
-            checksums.extend(columns.iter().map(|column| crc32c::crc32c(&column.as_slice()[cell(row)])));
+            checksums.extend(columns.iter().map(|column| daos_crc::crc32c(&column.as_slice()[cell(row)])));
             self.site.give_way().await;
         }
         (columns, checksums)

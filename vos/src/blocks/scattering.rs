@@ -50,7 +50,7 @@ impl<E: Env> Pool<E> {
                 next = range.end;
                 let sums = (0..chunks_of(&range, chunk_bytes)).map(|index| {
                     let chunk = chunk_range(&range, chunk_bytes, index);
-                    Checksum(crc32c::crc32c(
+                    Checksum(daos_crc::crc32c(
                         &bytes[(chunk.start - offset) as usize..(chunk.end - offset) as usize],
                     ))
                 });

@@ -43,7 +43,7 @@ pub(crate) fn check_inline(
         for (index, checksum) in checksums.chunks.iter().enumerate() {
             let chunk = chunk_range(range, chunk_bytes, index as u64);
             let bytes = &bytes[(chunk.start - range.start) as usize..(chunk.end - range.start) as usize];
-            if crc32c::crc32c(bytes) != checksum.0 {
+            if daos_crc::crc32c(bytes) != checksum.0 {
                 return Err(Error::BadChecksum { place: "data to be written", position: chunk.start });
             }
         }
@@ -125,7 +125,7 @@ pub(crate) fn locate(heap: &Heap, place: u64, range: Range<u64>) -> Result<Exten
         let chunk = chunk_range(&whole, owner.chunk_bytes, index);
         let from = data + (chunk.start - whole.start);
         let bytes: &[u8] = memory::read_slice(heap, from, chunk.end - chunk.start)?;
-        if crc32c::crc32c(bytes) != checksums[index as usize] {
+        if daos_crc::crc32c(bytes) != checksums[index as usize] {
             return Err(Error::BadChecksum { place: "chunk of an extent", position: from });
         }
     }

@@ -141,7 +141,7 @@ impl Runs {
             let checksum = |index| {
                 let chunk = chunk_range(&run.range, CHUNK_BYTES, index);
                 let from = (offset + (chunk.start - run.range.start)) as usize;
-                Checksum(crc32c::crc32c(&self.bytes[from..][..(chunk.end - chunk.start) as usize]))
+                Checksum(daos_crc::crc32c(&self.bytes[from..][..(chunk.end - chunk.start) as usize]))
             };
             let chunks: Vec<_> = (0..chunks_of(&run.range, CHUNK_BYTES)).map(checksum).collect();
             for &place in &run.places {

@@ -15,7 +15,24 @@ pub fn crc32c_append(checksum: u32, bytes: &[u8]) -> u32 {
         // SAFETY: the processor has the feature that the function is compiled for.
         return unsafe { in_one_stream(checksum, bytes) };
     }
+    of_many_bytes(checksum, bytes)
+}
+
+/// `crc-fast` is twice as fast with wide carry-less multiplication, and slower without it.
+fn of_many_bytes(checksum: u32, bytes: &[u8]) -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    if std::arch::is_x86_feature_detected!("vpclmulqdq") && std::arch::is_x86_feature_detected!("avx512vl") {
+        return by_multiplication(checksum, bytes);
+    }
     crc32c::crc32c_append(checksum, bytes)
+}
+
+#[cfg(any(target_arch = "x86_64", test))]
+fn by_multiplication(checksum: u32, bytes: &[u8]) -> u32 {
+    let mut digest =
+        crc_fast::Digest::new_with_init_state(crc_fast::CrcAlgorithm::Crc32Iscsi, (!checksum).into());
+    digest.update(bytes);
+    digest.finalize() as u32
 }
 
 #[cfg(target_arch = "x86_64")]
@@ -37,6 +54,19 @@ fn in_one_stream(checksum: u32, bytes: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn both_libraries_agree_on_long_data() {
+        let bytes = Vec::from_iter((0..70_000usize).map(|at| (at * at / 7) as u8));
+        for (start, end) in
+            (0..65).flat_map(|start| (768 + start..70_000).step_by(997).map(move |end| (start, end)))
+        {
+            assert_eq!(
+                super::by_multiplication(crc32c::crc32c(&bytes[..start]), &bytes[start..end]),
+                crc32c::crc32c(&bytes[..end])
+            );
+        }
+    }
+
     #[test]
     fn it_agrees_with_the_library_at_any_length_and_alignment() {
         let bytes = Vec::from_iter((0..800usize).map(|at| (at * at / 7) as u8));

@@ -267,6 +267,11 @@ impl Fabric for OfiFabric {
         true
     }
 
+    fn is_stalled(&self, peer: PeerId) -> bool {
+        let state = self.inner.state.borrow();
+        state.peers.get(peer).is_some_and(|peer| peer.is_pausing(state.now))
+    }
+
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         self.inner.send(peer, parts)
     }

@@ -281,3 +281,26 @@ fn a_user_has_a_limited_number_of_connections() {
     assert!(why.contains("at most 2 connections"), "{why}");
     engine.call(key_of(2000)).expect("another user comes in");
 }
+
+/// A reply to a client that had ended was encrypted again in each round, which took a fifth of a busy core.
+#[test]
+fn a_message_is_not_sealed_while_its_peer_is_stalled() {
+    let mut engine = Engine::new(ours());
+    let (caller, peer) = engine.call(Keys::User(ours().give(ALICE))).expect("she comes in");
+    caller.send(peer, &[b"hello"]).expect("sent");
+    while engine.inbox.messages.is_empty() {
+        caller.poll(64, &mut Inbox::default());
+        engine.fabric.poll(64, &mut engine.inbox);
+    }
+    // She does not read any more.
+    let (alice, mut busy, mut sealed) = (engine.inbox.messages[0].0, 0, 0);
+    while busy < 20_000 {
+        match engine.fabric.send(alice, &[&[0; 16_000]]) {
+            Err(FabricError::Busy) => busy += 1,
+            sent => sent.expect("she is not given up yet"),
+        }
+        engine.fabric.poll(64, &mut engine.inbox);
+    }
+    engine.network.visit_counters(&mut |_, counters| sealed = counters.sends_refused);
+    assert!(sealed < busy / 2, "{sealed} messages were sealed in vain");
+}

@@ -8,13 +8,15 @@ use daos_memory::Blocks;
 const SPARE_SINGLES_MAX: usize = 256;
 /// Buffers between one block and this size are rare.
 const SPARE_BLOCKS_MIN: usize = 4;
-/// Blocks that a thread keeps for buffers to come: 16 MiB.
+/// Blocks that a thread usually keeps for buffers to come, and the most of one buffer: 16 MiB.
 const SPARE_BLOCKS_MAX: usize = 4096;
 
 #[derive(Default)]
 struct Spare {
     runs: VecDeque<Blocks>,
     blocks: usize,
+    /// So many more than usual may be kept.
+    further_blocks: usize,
     /// So many of the first runs have not been used since the last [`free_idle_buffers`].
     idle: usize,
     singles: Vec<Blocks>,
@@ -30,6 +32,11 @@ pub fn free_idle_buffers() {
         spare.blocks -= spare.runs.drain(..spare.idle).map(|run| run.count()).sum::<usize>();
         spare.idle = spare.runs.len();
     });
+}
+
+/// Lets this thread keep so many more bytes for buffers to come. It must call [`free_idle_buffers`] from time to time.
+pub fn keep_further_buffers(bytes: usize) {
+    SPARE.with_borrow_mut(|spare| spare.further_blocks = bytes / crate::BLOCK_BYTES);
 }
 
 /// Kept memory of at least `wanted` blocks, and at most twice as many.
@@ -64,7 +71,7 @@ pub(super) fn keep(run: Blocks) {
             spare.blocks += run.count();
             spare.runs.push_back(run);
             // Those that nobody has asked for the longest make room.
-            while spare.blocks > SPARE_BLOCKS_MAX {
+            while spare.blocks > SPARE_BLOCKS_MAX + spare.further_blocks {
                 spare.blocks -= spare.runs.pop_front().map_or(0, |run| run.count());
                 spare.idle = spare.idle.saturating_sub(1);
             }
@@ -95,6 +102,9 @@ mod tests {
             assert_eq!(spare.blocks, spare.runs.iter().map(Blocks::count).sum::<usize>());
             assert!(spare.blocks <= SPARE_BLOCKS_MAX);
         });
+        keep_further_buffers(4 << 20);
+        drop(Vec::from_iter((0..32).map(|_| IoBuffer::zeroed(1 << 20))));
+        assert_eq!(SPARE.with_borrow(|spare| spare.blocks * BLOCK_BYTES), 20 << 20);
     }
 
     #[test]

@@ -18,27 +18,44 @@ pub(super) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX as usize + 4096;
 /// A request up to this size is copied out of the buffer. A larger one keeps the buffer until it is done.
 const COPIED_BYTES_MAX: usize = 64 << 10;
-const SPARE_BUFFERS_MAX: usize = 8;
+/// Enough for the writes of a busy mount, and for what it gathers of them.
+const SPARE_BUFFERS_MAX: usize = 64;
 
 /// Buffers for requests to come. One thread may fill a buffer, and another one drop it.
 #[derive(Default)]
-struct Spare(Mutex<Vec<Vec<u8>>>);
+struct Spare(Mutex<Stack>);
+
+#[derive(Default)]
+struct Stack {
+    buffers: Vec<Vec<u8>>,
+    /// So many of the lowest ones have not been used since the last [`Device::free_idle_buffers`].
+    idle: usize,
+}
 
 impl Spare {
-    fn buffers(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+    fn stack(&self) -> MutexGuard<'_, Stack> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn take(&self) -> Vec<u8> {
-        let spare = self.buffers().pop();
+        let mut stack = self.stack();
+        let spare = stack.buffers.pop();
+        stack.idle = stack.idle.min(stack.buffers.len());
+        drop(stack);
         spare.unwrap_or_else(|| vec![0; BUFFER_BYTES])
     }
 
     fn keep(&self, buffer: Vec<u8>) {
-        let mut buffers = self.buffers();
+        let buffers = &mut self.stack().buffers;
         if buffers.len() < SPARE_BUFFERS_MAX {
             buffers.push(buffer);
         }
+    }
+
+    fn free_idle(&self) {
+        let Stack { buffers, idle } = &mut *self.stack();
+        buffers.drain(..*idle);
+        *idle = buffers.len();
     }
 }
 
@@ -80,6 +97,11 @@ impl Device {
     pub fn new(descriptor: OwnedFd) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&descriptor, true)?;
         Ok(Self { descriptor, spare: Arc::default() })
+    }
+
+    /// Frees the buffers that no request has used since the last call.
+    pub fn free_idle_buffers(&self) {
+        self.spare.free_idle();
     }
 
     /// Reads the next request, if there is one.
@@ -184,6 +206,16 @@ impl<'a> Arguments<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_buffers_that_no_request_uses_are_freed() {
+        let spare = Spare::default();
+        [(); 3].map(|()| spare.take()).into_iter().for_each(|buffer| spare.keep(buffer));
+        spare.free_idle();
+        spare.keep(spare.take());
+        spare.free_idle();
+        assert_eq!(spare.stack().buffers.len(), 1);
+    }
 
     #[test]
     fn arguments_end_with_the_request() {

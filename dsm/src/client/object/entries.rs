@@ -37,7 +37,7 @@ fn values_of(body: &[u8], count: usize) -> Result<Values, DsmError> {
         return Err(Malformed("other records than were asked for").into());
     }
     let value = |outcome, data: &[u8]| match outcome {
-        Outcome::Value { checksum, .. } if Checksum(crc32c::crc32c(data)) == checksum => {
+        Outcome::Value { checksum, .. } if Checksum(daos_crc::crc32c(data)) == checksum => {
             Ok(Some(data.to_vec()))
         }
         Outcome::Value { .. } => Err(DsmError::BadChecksum),

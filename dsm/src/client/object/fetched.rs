@@ -114,7 +114,8 @@ impl Fetched {
         self.records().all(|record| {
             let value = match record.outcome {
                 Outcome::Value { checksum, length, .. } => {
-                    record.value.len() as u64 == length && Checksum(crc32c::crc32c(record.value)) == checksum
+                    record.value.len() as u64 == length
+                        && Checksum(daos_crc::crc32c(record.value)) == checksum
                 }
                 _ => true,
             };
@@ -129,7 +130,7 @@ impl Fetched {
 
 fn piece_is_intact(kind: PieceKind, data: &[u8]) -> bool {
     match kind {
-        PieceKind::Data(checksum) => Checksum(crc32c::crc32c(data)) == checksum,
+        PieceKind::Data(checksum) => Checksum(daos_crc::crc32c(data)) == checksum,
         PieceKind::Punched | PieceKind::Miss => true,
     }
 }

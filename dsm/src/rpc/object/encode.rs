@@ -168,7 +168,7 @@ pub fn encode_update(
         for record in records {
             match record {
                 UpdateRecord::Value { value, .. } => {
-                    body.extend_from_slice(&crc32c::crc32c(value).to_le_bytes());
+                    body.extend_from_slice(&daos_crc::crc32c(value).to_le_bytes());
                     header.checksum_count += 1;
                 }
                 UpdateRecord::Extent { offset, data, .. } => {
@@ -176,7 +176,7 @@ pub fn encode_update(
                     let mut room = u64::from(chunk_bytes) - offset % u64::from(chunk_bytes);
                     while !rest.is_empty() {
                         let (chunk, after) = rest.split_at(rest.len().min(room as usize));
-                        body.extend_from_slice(&crc32c::crc32c(chunk).to_le_bytes());
+                        body.extend_from_slice(&daos_crc::crc32c(chunk).to_le_bytes());
                         header.checksum_count += 1;
                         (rest, room) = (after, u64::from(chunk_bytes));
                     }

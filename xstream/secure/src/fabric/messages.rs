@@ -55,6 +55,10 @@ impl<F: Fabric> Guard<F> {
         notes: usize,
         message: Option<&[&[u8]]>,
     ) -> Result<(), FabricError> {
+        // A reply to a client that has gone is tried in each round, for seconds.
+        if below.is_stalled(id) {
+            return Err(FabricError::Busy);
+        }
         let (plain, sealed) = &mut *self.rooms.borrow_mut();
         plain.clear();
         if notes > 0 {
