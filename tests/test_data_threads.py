@@ -1,11 +1,13 @@
 """Large reads and writes of mounts, C and Python: with data threads, with lent memory, and on each fabric."""
 
+import fcntl
 import mmap
 import os
 import random
 import re
 import secrets
 import signal
+import struct
 import subprocess
 import sys
 import time
@@ -100,7 +102,7 @@ def test_a_mount_moves_large_files_by_its_threads(node, writes_back):
         for point, count in [(one, 3), (other, 4)]:
             pid = home.processes[point].pid
             masks = [int(re.search(r"SigBlk:\t(\w+)", status)[1], 16) for status in data_threads(pid)]
-            assert len(masks) == count and all(mask >> (signal.SIGTERM - 1) & 1 for mask in masks)
+            assert len(masks) == count and all(mask >> (signal.SIGTERM - 1) & 1 > mask >> (signal.SIGSEGV - 1) & 1 for mask in masks)
             sockets = node.run("ss", "-Hnp", "--tcp", "state", "established").stdout.splitlines()
             peers = [line.split()[3] for line in sockets if f"pid={pid}," in line]
             assert max(map(peers.count, peers), default=0) == (0 if node.way == "local" else 2)
@@ -196,6 +198,18 @@ def test_a_delayed_answer_leaves_no_stale_page(home, monkeypatch):
             time.sleep(version % 5 / 1000)
             write_at(mounts[version % 2], MIB - 100, bytes([version]) * 200)
             assert os.pread(file.fileno(), 200, MIB - 100) == bytes([version]) * 200
+
+
+def test_a_lock_does_not_overtake_the_close_that_frees_it(home, monkeypatch):
+    monkeypatch.setenv("DAOS_FAKED_RING_DELAY", "10000")
+    root, whole = home.mount("--data-threads", "4"), struct.pack("hhqqi", fcntl.F_WRLCK, 0, 0, 0, 0)
+    for _ in range(25):
+        with (root / "lock").open("wb") as second:
+            with (root / "lock").open("wb") as first:
+                fcntl.fcntl(first, fcntl.F_OFD_SETLK, whole)
+                # From now on the data threads read the requests.
+                write_at(root / "file", MIB, bytes(MIB))
+            fcntl.fcntl(second, fcntl.F_OFD_SETLK, whole)
 
 
 def test_killed_writers_end_although_their_interrupts_come_first(engine, monkeypatch):

@@ -192,7 +192,8 @@ pub trait Fabric: 'static {
 
     /// Exposes `length` bytes of the fabric's own memory for ciphertext, after `fill` has had them. `None`: it keeps no such memory.
     ///
-    /// The memory stays registered afterwards, so any peer may read or change it at any time. Its withdrawal returns an empty buffer.
+    /// The memory stays registered afterwards, so any peer may read or change it at any time, also during `fill`.
+    /// Its withdrawal returns an empty buffer.
     #[doc(hidden)]
     fn expose_ciphertext(
         &self,

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! * A read is short only where the file ends: callers go on as if they had everything.
-//! * A read leaves the caller's memory beyond the end alone. The exception is a file that another process has cut since the last read:
+//! * A read leaves the caller's memory beyond the end alone. The exception is a file that was cut during the read, or through another mount:
 //!   then the memory between its new end and its old one may become zero.
 //! * A write that succeeds has written everything. One that is refused leaves a prefix of each contiguous range, and no gap within it.
 
@@ -43,7 +43,14 @@ unsafe fn read(
             let file = world.get::<Entry>(entry)?.file()?;
             let one = async |range: Range, memory: &Memory| {
                 let is_within = range.offset + range.length <= file.size_seen();
-                Ok(memory.fill(is_within, async |room| file.read(range.offset, room).await).await?)
+                let read = async |room| file.read(range.offset, room).await;
+                match memory.fill(is_within, read).await {
+                    // Another read into the same memory may have spoilt the check.
+                    Err(error) if is_within && error.errno() == libc::EIO => {
+                        Ok(memory.fill(false, read).await?)
+                    }
+                    filled => Ok(filled?),
+                }
             };
             read.set(transfer.run(one).await?);
             Ok(())

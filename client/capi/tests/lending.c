@@ -58,6 +58,29 @@ expect_content(const unsigned char *wanted, size_t size)
 	}
 }
 
+/* Reads that are under way at once fill the same memory, as those of a benchmark may. */
+static void
+share_memory(void)
+{
+	static daos_event_t events[3];
+	static daos_size_t  read[3];
+	d_iov_t		    piece = {memory_of(MIB / 2, 0), MIB / 2, MIB / 2};
+	d_sg_list_t	    list = {.sg_nr = 1, .sg_iovs = &piece};
+	bool		    is_done;
+
+	for (int round = 0; round < 40; round++) {
+		for (int i = 0; i < 3; i++) {
+			OK(daos_event_init(&events[i], DAOS_HDL_INVAL, NULL));
+			OK(dfs_read(session.dfs, file, &list, i * MIB + 5000, &read[i], &events[i]));
+		}
+		for (int i = 0; i < 3; i++) {
+			OK(daos_event_test(&events[i], DAOS_EQ_WAIT, &is_done));
+			OK(events[i].ev_error);
+			OK(daos_event_fini(&events[i]));
+		}
+	}
+}
+
 static void
 ends(void)
 {
@@ -69,6 +92,7 @@ ends(void)
 	OK(mprotect(data, 6 * MIB, PROT_READ));
 	OK(move(1, data, BYTES, 0, NULL));
 	expect_content(data, BYTES);
+	share_memory();
 	/* A hole reads as zeros. */
 	OK(dfs_punch(session.dfs, file, 6 * MIB, DFS_MAX_FSIZE));
 	expect_content(data, 6 * MIB);

@@ -54,9 +54,9 @@ pub struct Dfuse {
     /// in any case as long as nobody else changes them.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = seconds_within(0..=u64::MAX))]
     cache: u64,
-    /// Threads for checksums, copies and encryption of large reads and writes: a number up to 64, or `auto`. With `auto` they start when
-    /// the mount's own thread is the limit. [env: DAOS_DATA_THREADS] [default: auto]
-    #[arg(long, value_name = "COUNT")]
+    /// Threads for checksums, copies and encryption of large reads and writes: 0 (none) to 64, or `auto`. With `auto` they start when
+    /// the main thread is busy, if the process may use at least four cores. [env: DAOS_DATA_THREADS] [default: auto]
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
     data_threads: Option<DataThreads>,
     /// As without `--cache`.
     #[arg(long, hide = true, conflicts_with = "cache")]
@@ -231,6 +231,9 @@ impl Mount {
                 "sync" | "dirsync" | "nodiratime" => {}
                 _ if WITHOUT_EFFECT.split(' ').any(|word| word == option) => {}
                 _ if option.starts_with("x-") => {}
+                "timeout" | "cache" | "data-threads" | "dir" => {
+                    return Err(wrong(format!("the option {option:?} needs a value: {option}=…")));
+                }
                 _ => return Err(wrong(format!("the option {option:?} is not known"))),
             },
         }

@@ -152,6 +152,7 @@ async fn acquire(
 
 /// Waits for the unlocks of closed descriptors of a file.
 async fn settle(tree: &Tree, file: &OpenFile) {
+    Box::pin(crate::relay::catch_up(&tree.client)).await;
     while file.entry.locks.ending.get() > 0 {
         tree.unlocks.done.notified().await;
     }

@@ -4,7 +4,7 @@
 //!
 //! * Data threads pass every request on, and decide nothing.
 //! * Either the main thread reads, or the data threads are asked to. Several readers can change the order of requests: an interrupt may
-//!   arrive before its call.
+//!   arrive before its call. What depends on the order [catches up](catch_up) first.
 //! * A read is over only when the kernel has its answer.
 
 use std::{
@@ -17,7 +17,7 @@ use std::{
 
 use daos::{Bytes, Client, ClientEnv};
 use daos_xstream::{
-    Class, CoreId, Env, Spawn,
+    Class, CoreId, Env, Spawn, join_all,
     sync::{Sender, oneshot},
 };
 use rustix::io::Errno;
@@ -173,6 +173,20 @@ impl Relay {
                 std::future::ready(())
             }));
         }
+    }
+}
+
+/// Returns when each request has begun that was read before the caller's.
+pub async fn catch_up(client: &Client) {
+    let Some(threads) = client.caller().data_threads().filter(|threads| threads.running() > 0) else {
+        return;
+    };
+    // A thread reports in order. During the second round trip, the tasks of its earlier reports begin.
+    for _ in 0..2 {
+        join_all(
+            (1..=threads.running()).map(|thread| threads.run(CoreId(thread), |_| std::future::ready(()))),
+        )
+        .await;
     }
 }
 

@@ -47,7 +47,7 @@ pub struct Tree {
     pub root_seen: RefCell<Option<Seen>>,
     /// An evicted session had gathered changes, and no sync has reported that yet.
     pub has_lost_changes: Cell<bool>,
-    client: Client,
+    pub client: Client,
     session: RefCell<Rc<Session>>,
     reconnecting: Rc<Semaphore>,
 }

@@ -104,6 +104,6 @@ impl<T: Store> OpenFile<T> {
         cut.note_cut();
         let mode = cut.fields_unlike(inode);
         records.extend(records_of(&mode));
-        self.try_change(&entry, (STATE, &records), steps).await
+        self.try_change(&entry, (STATE, &records), steps).await.inspect(|_| self.forget_size())
     }
 }

@@ -442,7 +442,7 @@ impl<T> OpenFile<T> {
             && self.place.borrow().is_some()
     }
 
-    /// This process is about to cut the file.
+    /// This process is about to cut the file, or has done so.
     pub(crate) fn forget_size(&self) {
         self.size_seen.set(0);
     }

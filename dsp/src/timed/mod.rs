@@ -345,6 +345,8 @@ impl<T: Store> Shared<T> {
             match transaction.commit(&self.targets).await {
                 Ok(()) => {
                     if let Some(open) = self.opened(after.object) {
+                        // A read may have seen the old size meanwhile.
+                        changes.size.inspect(|_| open.forget_size());
                         open.remembered.forget();
                         open.remembered
                             .note_written(is_cut.then(|| entry.after(&written.records())).flatten());

@@ -83,6 +83,37 @@ fn a_failover_does_not_wait_for_the_deadline_of_a_job() {
     );
 }
 
+/// The first handle has given the connection up. The second one still holds it.
+fn wait_of_a_second_handle(canary: Option<Defect>) -> Duration {
+    let system = Rc::new(System::new(1, ENGINES));
+    system.do_task(|_, service| make(service));
+    canary.into_iter().for_each(|canary| system.sim.plant(canary));
+    let (node, follower) = (system.sim.add_node(3), system.engines[(system.leader() + 1) % ENGINES].clone());
+    let (service, own) = (system.client(&node.env(0)), node.clone());
+    let task = move |env: SimEnv| async move {
+        let config = ClientConfig::new(Identity { uid: 0, gid: 0 });
+        data_threads::start(&own, &Caller::new(Endpoint::of(&env).expect("it has one"), config));
+        let arrays = [array(&service).await, array(&service).await];
+        let write = async |handle: usize| {
+            arrays[handle].write(EPOCH_NOW, 0, IoBuffer::zeroed(8 * MIB)).await.1.expect("written");
+        };
+        write(0).await;
+        write(1).await;
+        follower.freeze(Duration::from_secs(40));
+        write(0).await;
+        let begun = env.clock().now();
+        write(1).await;
+        env.clock().now().since(begun)
+    };
+    system.sim.block_on(&node, task).expect("it ends")
+}
+
+#[test]
+fn a_connection_that_has_ended_gets_no_twin() {
+    let waits = [None, Some(Defect::Named("orphaned-twin"))].map(wait_of_a_second_handle);
+    assert!(waits[0] < Duration::from_secs(1) && waits[1] > Duration::from_secs(3), "{waits:?}");
+}
+
 #[test]
 fn what_data_threads_have_moved_is_right_whatever_fails() {
     for seed in seeds_of(0..4) {

@@ -5,7 +5,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// Starts a thread that gets no signals: those are for the program's threads.
+/// Starts a thread that gets no signals: those are for the program's threads. Only its own faults reach the program's handlers.
 pub fn spawn_without_signals(
     name: String,
     work: impl FnOnce() + Send + 'static,
@@ -14,6 +14,8 @@ pub fn spawn_without_signals(
     let mask = unsafe {
         let (mut all, mut mask) = (mem::zeroed(), mem::zeroed());
         libc::sigfillset(&mut all);
+        libc::sigdelset(&mut all, libc::SIGSEGV);
+        libc::sigdelset(&mut all, libc::SIGBUS);
         libc::pthread_sigmask(libc::SIG_SETMASK, &all, &mut mask);
         mask
     };

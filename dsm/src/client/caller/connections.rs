@@ -158,6 +158,11 @@ impl<E: Env> Connections<E> {
         Hold::of(self.all.borrow_mut().entry(peer).or_insert_with(new))
     }
 
+    /// Whether a connection has not been ended. A hold may outlive it.
+    pub fn has(&self, peer: PeerId) -> bool {
+        self.all.borrow().contains_key(&peer)
+    }
+
     /// Ends a connection that is of no use any more.
     pub fn disconnect(&self, peer: PeerId) {
         self.all.borrow_mut().remove(&peer);

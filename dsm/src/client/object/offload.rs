@@ -26,6 +26,8 @@ use crate::{
 
 /// Canary: a data thread makes the update itself.
 const CHANGING_JOB: Defect = Defect::Named("changing-job");
+/// Canary: a connection that has ended gets a twin.
+const ORPHANED_TWIN: Defect = Defect::Named("orphaned-twin");
 
 /// A request that is left to the main thread.
 pub(super) struct Declined {
@@ -52,6 +54,10 @@ impl<E: Env> ObjectIo<E> {
         let begun = clock.recent();
         let found = self.target(at.ordinal, patience.attempt_end()).await;
         let (hold, rank, target) = found.map_err(|_| clock.now().since(begun).min(patience.attempt()))?;
+        // Nobody would end the twin of a connection that has ended. The main thread's own attempt fails at once, and connects anew.
+        if !self.container.caller().connections().has(hold.peer()) && !self.env().has_defect(ORPHANED_TWIN) {
+            return Err(Duration::ZERO);
+        }
         let thread = threads.thread_for(hold.peer(), access == Access::Read).ok_or(Duration::ZERO)?;
         let call = Call {
             opcode: Opcode::new(module::OBJECT, procedure),

@@ -171,8 +171,12 @@ impl<E: Env> ObjectIo<E> {
         match timeout(clock, deadline, race(caller.connect_to_target(&addresses), until_moved)).await {
             // Another call may have followed a newer map meanwhile. Nobody would forget this way any more (seed 36726).
             Ok(Either::First(hold)) if is_there() => hold,
-            Err(_) => Err(FabricError::Unreachable("no connection was made in time".to_owned()).into()),
-            _ => Err(FabricError::Unreachable("the target is elsewhere by now".to_owned()).into()),
+            Err(_) => Err(FabricError::Unreachable(
+                "the target's address: no connection was made in time".to_owned(),
+            )
+            .into()),
+            _ => Err(FabricError::Unreachable("the target's old address: it is elsewhere by now".to_owned())
+                .into()),
         }
     }
 

@@ -57,15 +57,32 @@ pub struct PullKey {
 impl PullKey {
     /// Writes the encrypted copy of `plain` to `sealed`. Each chunk is encrypted while its copy is in the cache.
     pub fn seal(self, plain: &[u8], sealed: &mut [u8]) {
-        let aad = Aad::from(self.length.to_le_bytes());
         for ((chunk, place), number) in
             plain.chunks(CHUNK_BYTES).zip(sealed.chunks_mut(STRIDE_BYTES)).zip(0..)
         {
-            let (text, tag) = place.split_at_mut(chunk.len());
-            text.copy_from_slice(chunk);
-            let made = self.key.seal_in_place_separate_tag(nonce(number), aad, text);
-            tag.copy_from_slice(made.expect("a chunk is short enough").as_ref());
+            self.seal_chunk(number, chunk, place);
         }
+    }
+
+    /// The same for memory that peers can read meanwhile: no plaintext gets there.
+    pub fn seal_in_public(self, plain: &[u8], sealed: &mut [u8]) {
+        let mut private = [0; STRIDE_BYTES];
+        for ((chunk, place), number) in
+            plain.chunks(CHUNK_BYTES).zip(sealed.chunks_mut(STRIDE_BYTES)).zip(0..)
+        {
+            let private = &mut private[..place.len()];
+            self.seal_chunk(number, chunk, private);
+            place.copy_from_slice(private);
+        }
+    }
+
+    #[inline]
+    fn seal_chunk(&self, number: u64, chunk: &[u8], place: &mut [u8]) {
+        let (text, tag) = place.split_at_mut(chunk.len());
+        text.copy_from_slice(chunk);
+        let made =
+            self.key.seal_in_place_separate_tag(nonce(number), Aad::from(self.length.to_le_bytes()), text);
+        tag.copy_from_slice(made.expect("a chunk is short enough").as_ref());
     }
 
     /// Decrypts the chunk at `index` of a run that begins with chunk `first`. The plaintext moves down over the tags of the chunks

@@ -79,14 +79,12 @@ impl Exposures {
             Access::Write => plain.len(),
             Access::Read => sealed_length(length).expect("it is in memory") as usize,
         };
-        let mut fill = |ciphertext: &mut [u8]| {
-            if access == Access::Read {
-                secret.for_pulls(owner, serial, length).seal(plain.as_slice(), ciphertext);
-            }
-        };
+        let key = || (access == Access::Read).then(|| secret.for_pulls(owner, serial, length));
+        let mut fill =
+            |kept: &mut [u8]| key().into_iter().for_each(|key| key.seal_in_public(plain.as_slice(), kept));
         let exposed = below.expose_ciphertext(peer, (bytes, access), &mut fill).unwrap_or_else(|| {
             let mut ciphertext = self.buffer(bytes);
-            fill(ciphertext.as_mut_slice());
+            key().into_iter().for_each(|key| key.seal(plain.as_slice(), ciphertext.as_mut_slice()));
             below.expose(peer, ciphertext, access).map_err(|(_, error)| error)
         });
         let exposed = match exposed {
