@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Processor seconds for each GiB that a client moves, its engines included, beside another build.
 
-  bench/bandwidth.py --against 4ba62c9a                     all rows: about 15 minutes, once both are built
+  bench/bandwidth.py --against 4ba62c9a                     all rows: about 40 minutes, once both are built
   bench/bandwidth.py --against 4ba62c9a --only "C, write"   the rows whose names contain that
 
 Run it as root with the Python of scripts/venv.sh. Drives lie in a tmpfs, and take up to 7 GiB. All processes share one core, because
@@ -64,7 +64,10 @@ PASSES = [
     *(Case(interface, kind, 4096) for interface in ("C", "Python", "mount") for kind in ("write", "read")),
 ]
 WITH_THREADS = [
-    Case(interface, kind, MIB, way, 16) for way in ("encrypted", "tcp") for interface in ("C", "mount") for kind in ("write", "read")
+    Case(interface, kind, MIB, way, 16)
+    for way in ("encrypted", "tcp")
+    for interface in ("C", "mount")
+    for kind in ("write", "read")
 ]
 
 
@@ -214,7 +217,8 @@ ROWS: dict[str, tuple[tuple[str, int], Callable[[Pair], Figures]]] = {
     "a small read beside encoded ones": (("encoded", 1), beside_encoded_reads),
     **{f"threads: {case}": ((case.way, THREADS), partial(with_threads, case)) for case in WITH_THREADS},
     "threads: an engine is killed": (("replicated", 1), killed_engine),
-    "threads: targets that take no data": (("encrypted", THREADS), null_targets),
+    # In a system of its own, because it needs both cores quiet.
+    "threads: targets that take no data": (("null", THREADS), null_targets),
 }
 
 
@@ -222,7 +226,8 @@ def report(name: str, samples: list[Figures], as_json: bool) -> None:
     columns = {label: sorted(sample[label] for sample in samples) for label in samples[0]}
     figures = {label: {"median": statistics.median(each), "range": [each[0], each[-1]]} for label, each in columns.items()}
     shown = [
-        f"{label} {statistics.median(each):.4g}" + f" ({each[0]:.2f}-{each[-1]:.2f})" * ("×" in label) for label, each in columns.items()
+        f"{label} {statistics.median(each):.4g}" + f" ({each[0]:.2f}-{each[-1]:.2f})" * ("×" in label)
+        for label, each in columns.items()
     ]
     print(json.dumps({"row": name, **figures}) if as_json else f"{name:44} {'; '.join(shown)}", flush=True)
 

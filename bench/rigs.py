@@ -112,7 +112,7 @@ class Worker:
 
 
 class Rig:
-    """A system of one build with the pool `tank`. `way` is `local`, `tcp` or `encrypted`, or one of `CLUSTERS`, which are encrypted too."""
+    """A system of one build with the pool `tank`. Each `way` but `local` and `tcp` is encrypted. Those of `CLUSTERS` have several engines."""
 
     def __init__(self, stack: ExitStack, programs: Path, way: str, targets: int) -> None:
         self.folder, self.programs = Path(stack.enter_context(tempfile.TemporaryDirectory())), programs
@@ -143,7 +143,7 @@ class Rig:
         node.programs = self.programs
         self.secret.touch(0o600)
         self.secret.write_text(secrets.token_hex(32))
-        node.write(f"secret_file: {self.secret}\nbulk_encryption: {'required' if way == 'encrypted' else 'off'}")
+        node.write(f"secret_file: {self.secret}\nbulk_encryption: {'off' if way in ('local', 'tcp') else 'required'}")
         drive = f"  - class: file\n    bdev_list: [{node.folder}/blocks]\n    bdev_size: 3\n"
         node.file.write_text(node.file.read_text().replace("targets: 1", f"targets: {targets}") + drive)
         stack.enter_context(node.running())
@@ -168,7 +168,11 @@ class Rig:
     def worker(self, interface: str, container: str, threads: int = 0) -> Iterator[Worker]:
         """`interface` is `C`, `Rust`, `Python` or `mount`. It works on the container's `file`."""
         environment, point = {**self.environment, "DAOS_DATA_THREADS": str(threads)}, self.folder / "mount"
-        starts: dict[str, list[str | Path]] = {"C": [self.folder / "c"], "Rust": ["transfers"], "Python": [sys.executable, WORKER]}
+        starts: dict[str, list[str | Path]] = {
+            "C": [self.folder / "c"],
+            "Rust": ["transfers"],
+            "Python": [sys.executable, WORKER],
+        }
         with ExitStack() as stack:
             mount = None
             if interface not in starts:

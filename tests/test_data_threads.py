@@ -66,7 +66,9 @@ def lending(tmp_path_factory):
     folder, library = tmp_path_factory.mktemp("c"), programs() / "libdaos_capi.so"
     (folder / "libdaos.so.2").symlink_to(library)
     source, headers = REPOSITORY / "client/capi/tests/lending.c", REPOSITORY / "client/capi/include"
-    subprocess.check_call(["cc", "-Wall", "-Werror", "-pthread", "-I", headers, source, "-o", folder / "lending", library, f"-Wl,-rpath,{folder}"])
+    subprocess.check_call(
+        ["cc", "-Wall", "-Werror", "-pthread", "-I", headers, source, "-o", folder / "lending", library, f"-Wl,-rpath,{folder}"]
+    )
     return folder / "lending"
 
 
@@ -102,7 +104,9 @@ def test_a_mount_moves_large_files_by_its_threads(node, writes_back):
         for point, count in [(one, 3), (other, 4)]:
             pid = home.processes[point].pid
             masks = [int(re.search(r"SigBlk:\t(\w+)", status)[1], 16) for status in data_threads(pid)]
-            assert len(masks) == count and all(mask >> (signal.SIGTERM - 1) & 1 > mask >> (signal.SIGSEGV - 1) & 1 for mask in masks)
+            assert len(masks) == count and all(
+                mask >> (signal.SIGTERM - 1) & 1 > mask >> (signal.SIGSEGV - 1) & 1 for mask in masks
+            )
             sockets = node.run("ss", "-Hnp", "--tcp", "state", "established").stdout.splitlines()
             peers = [line.split()[3] for line in sockets if f"pid={pid}," in line]
             assert max(map(peers.count, peers), default=0) == (0 if node.way == "local" else 2)
