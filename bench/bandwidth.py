@@ -24,7 +24,7 @@ from typing import TypeVar
 
 import rigs
 from builds import of_checkout
-from rigs import MIB, Cluster, Cost, Rig, metered
+from rigs import MIB, Cost, Rig, metered
 
 FILE_BYTES = 256 * MIB
 THREADS = 4
@@ -183,18 +183,18 @@ def killed_engine(pair: Pair) -> Figures:
     """Each run is one write of each caller. The engine that dies does not lead."""
 
     def longest_seconds(rig: Rig, _: str) -> float:
-        assert isinstance(rig.system, Cluster)
-        rank, times = (rig.system.json("dmg", "system", "leader-query")["leader"] + 1) % 3, []
+        cluster = rig.cluster()
+        rank, times = (cluster.json("dmg", "system", "leader-query")["leader"] + 1) % 3, []
         with rig.container() as container, rig.worker("C", container, THREADS) as worker:
             for number in range(20):
                 begun = time.monotonic()
                 worker.begin("write", MIB, 16, 16, 16 * MIB)
                 if number == 10:
-                    rig.system.control("kill", rank)
+                    cluster.control("kill", rank)
                 worker.finish()
                 times.append(time.monotonic() - begun)
-            rig.system.control("start", rank)
-            rig.system.wait_for_copies("tank")
+            cluster.control("start", rank)
+            cluster.wait_for_copies("tank")
         return max(times)
 
     ours, theirs = pair.both(longest_seconds)

@@ -157,6 +157,10 @@ class Rig:
         cluster.start(engines, copies, size_gib=3)
         return cluster
 
+    def cluster(self) -> Cluster:
+        assert isinstance(self.system, Cluster)
+        return self.system
+
     @contextmanager
     def container(self) -> Iterator[str]:
         name = f"c{time.monotonic_ns()}"
