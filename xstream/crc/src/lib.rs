@@ -1,5 +1,8 @@
 //! CRC32C that is also quick for a few bytes. The `crc32c` crate takes over 100 instructions to prepare each call.
 
+#[cfg(target_arch = "x86_64")]
+mod folding;
+
 /// The checksum of `bytes`.
 #[inline]
 pub fn crc32c(bytes: &[u8]) -> u32 {
@@ -18,21 +21,13 @@ pub fn crc32c_append(checksum: u32, bytes: &[u8]) -> u32 {
     of_many_bytes(checksum, bytes)
 }
 
-/// `crc-fast` is twice as fast with wide carry-less multiplication, and slower without it.
 fn of_many_bytes(checksum: u32, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
-    if std::arch::is_x86_feature_detected!("vpclmulqdq") && std::arch::is_x86_feature_detected!("avx512vl") {
-        return by_multiplication(checksum, bytes);
+    if std::arch::is_x86_feature_detected!("vpclmulqdq") && std::arch::is_x86_feature_detected!("avx512f") {
+        // SAFETY: the processor has the features that the function is compiled for. AVX-512 includes SSE 4.2.
+        return unsafe { folding::crc32c_append(checksum, bytes) };
     }
     crc32c::crc32c_append(checksum, bytes)
-}
-
-#[cfg(any(target_arch = "x86_64", test))]
-fn by_multiplication(checksum: u32, bytes: &[u8]) -> u32 {
-    let mut digest =
-        crc_fast::Digest::new_with_init_state(crc_fast::CrcAlgorithm::Crc32Iscsi, (!checksum).into());
-    digest.update(bytes);
-    digest.finalize() as u32
 }
 
 #[cfg(target_arch = "x86_64")]
@@ -55,13 +50,13 @@ fn in_one_stream(checksum: u32, bytes: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn both_libraries_agree_on_long_data() {
+    fn it_agrees_with_the_library_on_long_data() {
         let bytes = Vec::from_iter((0..70_000usize).map(|at| (at * at / 7) as u8));
         for (start, end) in
             (0..65).flat_map(|start| (768 + start..70_000).step_by(997).map(move |end| (start, end)))
         {
             assert_eq!(
-                super::by_multiplication(crc32c::crc32c(&bytes[..start]), &bytes[start..end]),
+                super::crc32c_append(crc32c::crc32c(&bytes[..start]), &bytes[start..end]),
                 crc32c::crc32c(&bytes[..end])
             );
         }
