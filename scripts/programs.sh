@@ -31,9 +31,10 @@ scripts/install.sh acl fio git jq libacl1-dev make postgresql procps python3 rsy
 PATH="$(scripts/build.sh "${PROGRAMS_PROFILE:-release}" daos-engine daos-cli dfuse):$PATH"
 source=$PWD
 tools=${CARGO_TARGET_DIR:-$PWD/target}/tools
+mkdir -p "$tools"
 for tool in pjdfstest@0.2.2 fsx@0.3.2; do
     [ -x "$tools/bin/${tool%@*}" ] ||
-        CARGO_TARGET_DIR=$tools/build cargo install --quiet --debug --locked --root "$tools" "$tool"
+        CARGO_TARGET_DIR=$tools/build flock "$tools.lock" cargo install --quiet --debug --locked --root "$tools" "$tool"
 done
 folder=$(mktemp -d)
 chmod 755 "$folder"

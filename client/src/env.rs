@@ -161,15 +161,16 @@ impl ClientEnv {
             }
             if world.tasks.run_ready() + world.tasks.ask_sources() > 0 {
                 idle_since = None;
-            } else if world.crowding.is_crowded(looked) {
-                // Others wait for the CPU, and each round makes system calls.
-                rounds |= ROUNDS_PER_CLOCK - 1;
             }
             rounds = rounds.wrapping_add(1);
             if !rounds.is_multiple_of(ROUNDS_PER_CLOCK) {
                 continue;
             }
             let now = world.clock.now();
+            if world.crowding.is_crowded(now) {
+                // Others wait for the CPU, and each round makes system calls. So the next one may already end in a sleep.
+                rounds = ROUNDS_PER_CLOCK - 1;
+            }
             if world.clock.0.fire(|| now) > 0 {
                 idle_since = None;
                 continue;

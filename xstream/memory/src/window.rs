@@ -21,6 +21,10 @@ pub struct Window {
     source: Arc<Source>,
 }
 
+// A panic leaves the state of a loan whole.
+impl std::panic::UnwindSafe for Window {}
+impl std::panic::RefUnwindSafe for Window {}
+
 // SAFETY: it is the only way to its bytes, as a `&mut [u8]` is, and keeps them alive.
 unsafe impl Send for Window {}
 // SAFETY: a shared reference only reads.
