@@ -18,8 +18,9 @@ export UMEM_CRASH_SEEDS=5 VOS_MODEL_RUNS=8 VOS_SPACE_ROUNDS=5 VOS_CRASH_RUNS=2
 heap=(cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-umem -p daos-memory --lib --tests)
 if [ "${1:-}" = build ]; then exec "${heap[@]}" --no-run; fi
 "${heap[@]}"
-# The standard library is not built with it, so the test harness must not use threads of its own.
-RUSTFLAGS="-Zsanitizer=thread -Cunsafe-allow-abi-mismatch=sanitizer" CARGO_TARGET_DIR=$CARGO_TARGET_DIR/threads \
+# The test harness is not built with it, so its own hand-over of results looks like a race.
+printf 'race:%s\n' test::event::CompletedTest '^test::run_test$' >"$CARGO_TARGET_DIR/harness.supp"
+TSAN_OPTIONS=suppressions=$CARGO_TARGET_DIR/harness.supp RUSTFLAGS="-Zsanitizer=thread -Cunsafe-allow-abi-mismatch=sanitizer" CARGO_TARGET_DIR=$CARGO_TARGET_DIR/threads \
     cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-memory --lib -- --test-threads 1
 if [ "${1:-}" = all ]; then
     cargo +nightly test --quiet --target x86_64-unknown-linux-gnu -p daos-vos --lib
