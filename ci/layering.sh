@@ -30,7 +30,7 @@ done
 # Only the homes of raw memory may contain unsafe code; everyone else says so to the compiler.
 while read -r root; do
     case $root in
-    */vos/umem/* | */dsr/code/* | */xstream/crc/* | */xstream/memory/* | */xstream/ofi/* | */xstream/local/* | */xstream/libfabric-sys/* | */xstream/uring/* | */xstream/devices/* | */client/threads/* | */client/map/* | */client/capi/* | */client/python/*) ;;
+    */vos/umem/* | */dsr/code/* | */xstream/crc/* | */xstream/memory/* | */xstream/pmem/* | */xstream/ofi/* | */xstream/local/* | */xstream/libfabric-sys/* | */xstream/uring/* | */xstream/devices/* | */client/threads/* | */client/map/* | */client/capi/* | */client/python/*) ;;
     *)
         if ! grep -q '^#!\[forbid(unsafe_code)\]' "$root"; then
             echo "layering: ${root#"$PWD"/} must forbid unsafe code" >&2

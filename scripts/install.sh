@@ -4,7 +4,7 @@
 set -euo pipefail
 rust=1.95
 
-packages=(build-essential clang curl jq libclang-dev libfabric-dev libisal-dev libpmem-dev pkg-config protobuf-compiler python3 "$@")
+packages=(build-essential clang curl jq libclang-dev libfabric-dev libisal-dev libpmem1 pkg-config protobuf-compiler python3 "$@")
 missing=()
 for package in "${packages[@]}"; do
     dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null | grep -qx installed || missing+=("$package")

@@ -117,6 +117,7 @@ impl Client<ClientEnv> {
             }
         };
         let (network, fabric) = network.unzip();
+        let identity = network.as_ref().and_then(Network::identity_by_agent).unwrap_or(config.identity);
         let env = ClientEnv::new(clock, rng, Pair::new(LocalFabric::client()?, "local", fabric));
         network.into_iter().for_each(|network| env.locals().insert(Rc::new(network)));
         let is_usable = |address: &Address| if is_local(address) { local } else { remote };
@@ -126,7 +127,7 @@ impl Client<ClientEnv> {
         // An engine that is alone is all there is.
         let near = (system.secured || system.ranks.len() > 1).then(|| near.map(|rank| rank.rank).collect());
         let endpoint = Endpoint::new(&env, EndpointConfig::default());
-        let config = ClientConfig { near, ..config };
+        let config = ClientConfig { near, identity, ..config };
         let client = Self::with_engines(endpoint, config, engines.into_iter().map(usable).collect());
         client.caller.expect_old_addresses();
         if choice == FabricChoice::Nearest && !remote {

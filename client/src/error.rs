@@ -30,7 +30,8 @@ pub enum DaosError {
     },
     /// The system wants to know who calls over the network, and this user has no key. Nothing was sent.
     #[error(
-        "system {} lets nobody in over the network without a key; ask its administrator for one and put it into {}",
+        "system {} lets nobody in over the network without a key; ask its administrator for one and put it into {}, \
+         or to start daos-agent on this node",
         escape(system),
         shown(path)
     )]

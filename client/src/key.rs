@@ -1,8 +1,12 @@
 //! How a client proves over the network who it is.
 //!
-//! An engine on the same node gives a process its key: there the kernel says who asks. On a node without one the user has a file.
+//! An engine on the same node gives a process its key: there the kernel says who asks. On a node without one the user has a file,
+//! or the node has an [agent](crate::agent).
 
-use std::{env, fs::File, io::ErrorKind, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
+use std::{
+    cell::LazyCell, env, fs::File, io::ErrorKind, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc,
+    time::Duration,
+};
 
 use daos_types::input::Limit;
 use daos_xstream::{
@@ -14,7 +18,8 @@ use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use daos_xstream_secure::{BulkEncryption, Keys, Secure, UserKey};
 
 use crate::{
-    ClientEnv, DaosError, System,
+    ClientEnv, DaosError, Identity, System,
+    agent::{self, Renewal},
     client::is_local,
     env::{ClientClock, ClientRng},
     error::shown,
@@ -40,6 +45,8 @@ enum Missing {
 pub struct Network {
     toward: Address,
     key: Option<UserKey>,
+    /// With the system's name, if the key is from an agent.
+    renewal: Option<Arc<(String, Renewal)>>,
 }
 
 impl Network {
@@ -51,7 +58,9 @@ impl Network {
     ) -> Result<(Self, Secure<OfiFabric>), DaosError> {
         let below = endpoint_toward(toward, clock, rng)?;
         let key = system.secured.then(|| obtain(system, clock, patience)).transpose()?;
-        let network = Self { toward: toward.clone(), key };
+        let renewal = key.clone().filter(UserKey::is_from_agent);
+        let renewal = renewal.map(|key| Arc::new((system.system.clone(), Renewal::of(key))));
+        let network = Self { toward: toward.clone(), key, renewal };
         let fabric = network.guard(below, clock);
         Ok((network, fabric))
     }
@@ -62,9 +71,17 @@ impl Network {
     }
 
     fn guard(&self, below: OfiFabric, clock: &ClientClock) -> Secure<OfiFabric> {
-        let (Some(key), clock) = (self.key.clone(), clock.clone()) else { return Secure::open(below) };
-        Secure::new(below, Keys::User(key), move || clock.now(), |_| None)
-            .with_bulk_encryption(BulkEncryption::Offered)
+        let (Some(key), own) = (self.key.clone(), clock.clone()) else { return Secure::open(below) };
+        let fabric = Secure::new(below, Keys::User(key), move || own.now(), |_| None)
+            .with_bulk_encryption(BulkEncryption::Offered);
+        let (Some(renewal), clock) = (self.renewal.clone(), clock.clone()) else { return fabric };
+        fabric.with_renewal(move |was_refused| renewal.1.key(&renewal.0, &clock, was_refused))
+    }
+
+    /// Whom the agent has taken this process for. That is another account for root.
+    pub fn identity_by_agent(&self) -> Option<Identity> {
+        let who = self.key.as_ref().filter(|key| key.is_from_agent())?.who();
+        Some(Identity { uid: who.uid, gid: who.gid })
     }
 }
 
@@ -79,7 +96,7 @@ fn endpoint_toward(
 
 fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<UserKey, DaosError> {
     let local: Vec<Address> = system.engines().into_iter().flatten().filter(is_local).collect();
-    let (from_file, begun, mut rounds) = (read(system), clock.now(), 0);
+    let (other, begun, mut rounds) = (LazyCell::new(|| without_engine(system, clock)), clock.now(), 0);
     loop {
         let mut silent = Vec::new();
         for address in &local {
@@ -89,8 +106,8 @@ fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<Us
                 Err(Missing::Refused) => {}
             }
         }
-        let (Err(_), Some(address)) = (&from_file, silent.first().copied().or(local.first())) else {
-            return from_file;
+        let (Err(_), Some(address)) = (&*other, silent.first().copied().or(local.first())) else {
+            return (*other).clone();
         };
         let rank = system.ranks_by_address()[address];
         let what = format!(
@@ -104,6 +121,16 @@ fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<Us
             warn(&format!("still waiting for {what}"));
         }
     }
+}
+
+/// The user's file unless it has expired, or else what the agent gives.
+fn without_engine(system: &System, clock: &ClientClock) -> Result<UserKey, DaosError> {
+    let from_file = read(system);
+    let is_missing = match &from_file {
+        Ok(key) => (1..=clock.wall().0 / 1_000_000_000).contains(&key.who().expires),
+        Err(error) => matches!(error, DaosError::NoKey { .. }),
+    };
+    is_missing.then(|| agent::first_key(&system.system, clock)).flatten().unwrap_or(from_file)
 }
 
 /// Asks an engine on this node.

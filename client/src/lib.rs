@@ -32,6 +32,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod agent;
 mod client;
 #[doc(hidden)]
 pub mod compiled;
@@ -50,6 +52,7 @@ pub mod history;
 mod key;
 #[doc(hidden)]
 pub mod mounter;
+mod node_keys;
 mod objects;
 mod quotas;
 pub mod s3;
@@ -82,6 +85,7 @@ pub use transaction::{Object, Transaction};
 
 pub use bytes::Bytes;
 pub use daos_dsm::rpc::handles::{ContainerInfo, Evicts, OpenMode};
+pub use daos_dsm::rpc::node_keys::{NodeEntry, NodeLimits};
 pub use daos_dsm::rpc::notices::{Finding, Notice};
 pub use daos_dsm::rpc::quotas::{QuotaAmount, QuotaChange, QuotaLimit, QuotaSubject, QuotaUse};
 pub use daos_dsm::timeline::Timeline;

@@ -21,7 +21,7 @@ mod rights;
 #[cfg(test)]
 mod tests;
 
-pub use revocations::{Revocation, Revocations};
+pub use revocations::{NODE_SUBJECTS, Revocation, Revocations};
 pub use rights::{Denied, Resource, Rights, User};
 
 /// Most entries of an access control list.

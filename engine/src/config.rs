@@ -32,6 +32,8 @@ use crate::{
 #[cfg(not(test))]
 pub(crate) use hardware::is_tmpfs;
 
+/// So one user gets a job of 12,288 ranks.
+pub const CLIENTS_PER_TARGET: u32 = 16_384;
 /// Bytes in a GiB: the unit of sizes in the server file.
 const GIB: u64 = 1 << 30;
 /// The smallest share of storage that a target can work with, in bytes.
@@ -82,6 +84,8 @@ pub struct Config {
     pub format_when_empty: bool,
     /// Users who may manage pools, besides root and the user who runs the engine.
     pub administrators: Vec<u32>,
+    /// Connections of clients to each target over the network.
+    pub clients_per_target: u32,
     /// Whether and how targets compare what they store with its checksums in the background.
     pub scrub: Option<ScrubConfig>,
     /// Path of the engine's fault domains, such as `rack3/node17`; `None` for a domain of its own.
@@ -203,6 +207,7 @@ impl Config {
             log_file: None,
             format_when_empty: true,
             administrators: Vec::new(),
+            clients_per_target: CLIENTS_PER_TARGET,
             scrub: Some(ScrubConfig::default()),
             fault_path: None,
             secret_file: None,

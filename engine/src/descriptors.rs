@@ -36,6 +36,8 @@ pub struct Shares {
     pub local: u32,
     /// Over the network.
     pub network: usize,
+    /// Further places on the network, for engines and for callers who are to hear that they are refused.
+    pub reserve: usize,
 }
 
 /// There are too few descriptors for so many targets. Nothing was started.
@@ -53,15 +55,16 @@ pub struct TooFew {
     pub needed: u64,
 }
 
-/// Shares `limit` descriptors out: a quarter to local clients and half to network clients, over `targets` xstreams, if that is
-/// less than they may have anyway.
+/// Shares `limit` descriptors out over `targets` xstreams, up to `most`. Local clients get a quarter, and network clients what those
+/// leave of three quarters. The reserve gets an eighth.
 pub fn shares(limit: u64, targets: u32, most: Shares) -> Result<Shares, TooFew> {
     let share = |descriptors: u64, most: u64| (descriptors / u64::from(targets.max(1))).min(most);
     let local = share(limit / 4, u64::from(most.local));
     if local < CLIENTS_MIN {
         return Err(TooFew { limit, targets, needed: u64::from(targets) * CLIENTS_MIN * 4 });
     }
-    Ok(Shares { local: local as u32, network: share(limit / 2, most.network as u64) as usize })
+    let network = share(limit / 4 * 3 - local * u64::from(targets), most.network as u64) as usize;
+    Ok(Shares { local: local as u32, network, reserve: share(limit / 8, most.reserve as u64) as usize })
 }
 
 /// Most files that a target has open for a share of `bytes`: its log, and the series of files of heap and block tier.
@@ -134,18 +137,19 @@ pub fn watch(registry: &Registry) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const MOST: Shares = Shares { local: 1024, network: 4096 };
+    const MOST: Shares = Shares { local: 1024, network: 16_384, reserve: 8192 };
 
     #[test]
     fn clients_together_leave_descriptors_for_files() {
         for (limit, targets) in [(1024, 1), (1024, 4), (1024, 16), (20_000, 8), (16_384, 256), (1 << 20, 64)]
         {
-            let Shares { local, network } = shares(limit, targets, MOST).unwrap();
+            let Shares { local, network, .. } = shares(limit, targets, MOST).unwrap();
             assert!((u64::from(local) + network as u64) * u64::from(targets) <= limit / 4 * 3);
             assert!(local >= 16 && network >= 16);
         }
         assert_eq!(shares(1 << 20, 2, MOST), Ok(MOST));
-        assert_eq!(shares(1024, 4, MOST), Ok(Shares { local: 64, network: 128 }));
+        assert_eq!(shares(1024, 4, MOST), Ok(Shares { local: 64, network: 128, reserve: 32 }));
+        assert_eq!(shares(1 << 20, 45, MOST).map(|shares| shares.network), Ok(MOST.network));
     }
 
     /// Every xstream had 16 places of each kind, however many xstreams there were: clients of 128 targets could take 4,096 of 1,024

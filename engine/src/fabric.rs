@@ -2,11 +2,11 @@
 //!
 //! An engine that has a secret lets nobody in over the network without a key. One without, for development, lets everybody in.
 
-use daos_dsm::access::Revocations;
+use daos_dsm::access::{NODE_SUBJECTS, Revocations};
 use daos_xstream::{CoreId, FabricError, Pair, WallTime};
 use daos_xstream_local::{LocalOptions, LocalServer};
-use daos_xstream_ofi::{OfiConfig, OfiFabric};
-use daos_xstream_secure::{BulkEncryption, Keys, Role, Secret, Secure, Who};
+use daos_xstream_ofi::OfiFabric;
+use daos_xstream_secure::{BulkEncryption, Keys, Protected, Role, Secret, Secure, Who};
 
 use crate::{
     config::{Config, Network},
@@ -22,7 +22,13 @@ pub struct FabricMaker {
     network: Option<Network>,
     secret: Option<(Secret, Revocations)>,
     bulk_encryption: BulkEncryption,
+    protected: Protected,
+    /// How to get more places for clients.
+    remedy: &'static str,
 }
+
+/// Places of each xstream for other engines, and for callers who have not proved a key yet.
+const RESERVE_MAX: usize = 8192;
 
 /// Serial numbers of keys are the times when they were given, in microseconds. Larger ones are random, of an earlier version: no one
 /// knows when those were given.
@@ -36,19 +42,27 @@ pub fn serial(now: WallTime, revoked_until_us: Option<u64>) -> u64 {
 /// Why somebody with a key is not let in.
 fn objection(who: &Who, revocations: &Revocations) -> Option<&'static str> {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec.cast_unsigned();
+    let is_node = NODE_SUBJECTS.contains(&who.uid);
     if who.expires != 0 && who.expires <= now {
-        return Some("the key has expired; ask for another one (dmg user add)");
+        return Some(match is_node {
+            true => "this node's key has expired; ask an administrator for another one (dmg node add)",
+            false => "the key has expired; ask for another one (dmg user add)",
+        });
     }
     let given_us = if who.serial < SERIAL_MAX { who.serial } else { 0 };
     let is_revoked = who.role == Role::User && revocations.of(who.uid).is_some_and(|until| given_us <= until);
-    is_revoked.then_some("the key was revoked; ask an administrator for another one")
+    is_revoked.then_some(match is_node {
+        true => "this node's key was revoked; ask an administrator for another one (dmg node add)",
+        false => "the key was revoked; ask an administrator for another one",
+    })
 }
 
 /// How many clients each xstream may have, as far as the process's descriptors reach.
-pub fn client_shares(targets: u32) -> anyhow::Result<Shares> {
+pub fn client_shares(targets: u32, clients_per_target: u32) -> anyhow::Result<Shares> {
     let most = Shares {
         local: LocalOptions::default().peers_max,
-        network: OfiConfig::server("tcp://127.0.0.1:0".parse()?).peers_max,
+        network: clients_per_target as usize,
+        reserve: RESERVE_MAX,
     };
     Ok(descriptors::shares(descriptors::raise_limit(), targets, most)?)
 }
@@ -73,12 +87,28 @@ impl FabricMaker {
         if network.is_some() {
             daos_xstream_ofi::prepare_process();
         }
+        if secret.is_some() && shares.network < config.clients_per_target as usize {
+            let (most, wanted) = (shares.network, config.clients_per_target);
+            tracing::info!(
+                "the limit on open files allows each target {most} of its {wanted} clients; raise LimitNOFILE for more"
+            );
+        }
         Ok(Self {
             shares,
             local: local.transpose()?,
             network,
             secret,
             bulk_encryption: config.bulk_encryption,
+            protected: Protected {
+                users: crate::services::administrators(config),
+                groups: vec![rustix::process::getegid().as_raw()],
+            },
+            remedy: match shares.network < config.clients_per_target as usize {
+                true => {
+                    "raise the engine's limit on open files (LimitNOFILE), which is too low for its clients_per_target"
+                }
+                false => "raise clients_per_target in the server file",
+            },
         })
     }
 
@@ -96,13 +126,16 @@ impl FabricMaker {
             base => u16::try_from(u32::from(base) + xstream.0)
                 .map_err(|_| FabricError::BadAddress(format!("port {base} + {} is no port", xstream.0)))?,
         };
-        let opened = crate::network::open(network, port, self.shares.network, self.secret.is_some())?;
+        let places = self.shares.network + self.shares.reserve;
+        let opened = crate::network::open(network, port, places, self.secret.is_some())?;
         Ok(match &self.secret {
             Some((secret, revocations)) => {
                 let revocations = revocations.clone();
                 let objection = move |who: &Who| objection(who, &revocations);
                 Secure::new(opened, Keys::Engine(secret.clone()), daos_xstream_uring::now, objection)
                     .with_connections_per_user(self.shares.network / 4 * 3)
+                    .with_connections_of_users(self.shares.network, self.remedy)
+                    .with_nodes(self.protected.clone())
                     .with_bulk_encryption(self.bulk_encryption)
             }
             None => Secure::open(opened),

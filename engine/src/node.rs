@@ -27,11 +27,11 @@ use daos_xstream::{
     Address, Class, Clock, CoreId, Credentials, Either, Env, Fabric, Rng, Spawn, race,
     rpc::{
         Endpoint, PROTOCOL_VERSION, RANK_ANY, Status,
-        system::{KeyRequest, SystemInfo, SystemService, UNFORMATTED},
+        system::{KeyRequest, NodeKeyRequest, SystemInfo, SystemService, UNFORMATTED},
     },
     telemetry::Registry,
 };
-use daos_xstream_secure::{Role, Secret, Who};
+use daos_xstream_secure::{NodeClaim, Role, Secret, Who};
 use daos_xstream_uring::{Config as WorldConfig, Shutdown, UringRng};
 use serde::Serialize;
 use uuid::Uuid;
@@ -128,7 +128,7 @@ const BUFFER_IDLE: Duration = Duration::from_secs(5);
 
 /// Runs an engine until `shutdown` is asked for, be it by a signal or by `dmg system stop`.
 pub fn serve(config: Config, shutdown: Shutdown, registry: Registry, log: &Log) -> anyhow::Result<()> {
-    let shares = client_shares(config.targets)?;
+    let shares = client_shares(config.targets, config.clients_per_target)?;
     // A machine that cannot run xstreams is refused before anything is stored.
     daos_xstream_uring::ensure_locked_memory(config.targets)?;
     daos_xstream_uring::ensure_io_uring()?;
@@ -365,7 +365,17 @@ impl Node {
         let given = Rc::new(Cell::new(None));
         let service = match self.0.secret.clone() {
             Some(secret) => {
-                let (env, revocations, given) = (env.clone(), self.0.revocations.clone(), given.clone());
+                let own = || (env.clone(), self.0.revocations.clone(), given.clone(), secret.clone());
+                let (env, revocations, given, secret) = own();
+                let service = service.with_node_keys(
+                    move |NodeKeyRequest { subject, expires, uids, gids, root_as }| {
+                        let serial = fabric::serial(env.clock().wall(), revocations.of(subject));
+                        let claim = NodeClaim { subject, serial, expires, uids, gids, root_as };
+                        given.set(Some(claim.holder()));
+                        secret.give_to_node(claim).to_string()
+                    },
+                );
+                let (env, revocations, given, secret) = own();
                 service.with_keys(move |KeyRequest { uid, gid, expires }, groups| {
                     let serial = fabric::serial(env.clock().wall(), revocations.of(uid));
                     let who = Who { role: Role::User, uid, gid, serial, expires };

@@ -35,6 +35,8 @@ pub struct ServerFile {
     pub control_log_file: Option<PathBuf>,
     /// Users, by number, who may manage pools besides root and the user who runs the engine.
     pub administrators: Vec<u32>,
+    /// Connections of clients to each target over the network: 16 to 1,000,000; 16,384 by default. One user gets three quarters of them.
+    pub clients_per_target: u32,
     /// For a system of several engines: those that keep the metadata, as `HOST` or `HOST:PORT`. 1, 3 or 5, in the same order on all machines.
     pub mgmt_svc_replicas: Vec<String>,
     /// Which machines may fail together, such as `rack3/node17`. Without it the engines of this file share a fault domain of their own.

@@ -150,6 +150,12 @@ pub trait Fabric: 'static {
         Ok(Groups::default())
     }
 
+    /// Whether the agent of another node vouches for `peer`. A fabric that wraps another one must pass this on.
+    fn is_from_agent(&self, peer: PeerId) -> bool {
+        let _ = peer;
+        false
+    }
+
     /// The longest message that can be sent to every peer, in bytes.
     fn message_bytes_max(&self) -> usize;
 

@@ -40,6 +40,10 @@ impl<F: Fabric> Fabric for Option<F> {
         self.as_ref().map_or_else(|| Ok(Groups::default()), |fabric| fabric.groups(peer))
     }
 
+    fn is_from_agent(&self, peer: PeerId) -> bool {
+        self.as_ref().is_some_and(|fabric| fabric.is_from_agent(peer))
+    }
+
     fn credentials(&self, peer: PeerId) -> Option<Credentials> {
         self.as_ref()?.credentials(peer)
     }

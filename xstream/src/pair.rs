@@ -117,6 +117,13 @@ impl<A: Fabric, B: Fabric> Fabric for Pair<A, B> {
         }
     }
 
+    fn is_from_agent(&self, peer: PeerId) -> bool {
+        match split(peer) {
+            First(peer) => self.first.is_from_agent(peer),
+            Second(peer) => self.second.is_from_agent(peer),
+        }
+    }
+
     fn credentials(&self, peer: PeerId) -> Option<Credentials> {
         match split(peer) {
             First(peer) => self.first.credentials(peer),

@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! * A read is short only where the file ends: callers go on as if they had everything.
-//! * A read leaves the caller's memory beyond the end alone. The exception is a file that was cut during the read, or through another mount:
-//!   then the memory between its new end and its old one may become zero.
+//! * A read leaves the caller's memory beyond the end alone. The exception is a file that was cut during the read, or through another mount.
+//!   Then the memory between its new end and its old one may become zero.
 //! * A write that succeeds has written everything. One that is refused leaves a prefix of each contiguous range, and no gap within it.
 
 use std::{

@@ -2,15 +2,19 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     sync::{Arc, PoisonError, RwLock},
 };
 
 use serde::{Deserialize, Serialize};
 
+/// The numbers that stand for nodes where keys are revoked, in the place of a user's ID. The first one is that of all keys of a lone engine.
+pub const NODE_SUBJECTS: Range<u32> = 0xffe0_0000..0xfff0_0000;
+
 /// The keys that a user was given until then are not good any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// The user's ID.
+    /// The user's ID, or one of [`NODE_SUBJECTS`].
     pub uid: u32,
     /// Until when, in microseconds of the time of day. No two revocations have the same.
     pub until_us: u64,

@@ -36,6 +36,7 @@ use crate::{
 };
 
 mod node;
+mod node_keys;
 mod quotas;
 mod replicas;
 mod s3;

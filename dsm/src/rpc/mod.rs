@@ -24,6 +24,7 @@ pub mod long;
 pub mod marks;
 pub mod members;
 pub mod node;
+pub mod node_keys;
 pub mod notices;
 pub mod object;
 pub mod pieces;
@@ -132,6 +133,12 @@ pub mod management {
     pub const BUDGET_QUERY: u8 = 61;
     /// The users who have S3 keys, each with their number, in pages as those of [`NOTICES`].
     pub const S3_USERS: u8 = 62;
+    /// Note that a node is given a key.
+    pub const NODE_ADD: u8 = 63;
+    /// The nodes that were given keys, in pages as those of [`NOTICES`].
+    pub const NODE_LIST: u8 = 64;
+    /// Let nobody in any more with what a node's keys vouch for.
+    pub const NODE_REVOKE: u8 = 65;
 }
 
 /// Procedures of [`module::POOL`].

@@ -7,7 +7,7 @@ use daos_xstream::{
     Credentials, Env, PeerId,
     rpc::{
         Request, Responder, Service, Status,
-        system::{FORMAT, KEY, KEY_WITH_GROUPS, STOP, SystemService},
+        system::{FORMAT, KEY, KEY_WITH_GROUPS, NODE_KEY, NodeKeyRequest, STOP, SystemService},
     },
 };
 use daos_xstream_secure::Who;
@@ -35,23 +35,39 @@ impl<E: Env> Service<E> for AuditedSystem<E> {
         let (action, is_for_key) = match request.header.opcode() {
             // Without a body a process asks for a key of its own user, as each client does.
             KEY | KEY_WITH_GROUPS if !request.body.is_empty() => ("user_key_create", true),
+            NODE_KEY => ("node_key_create", true),
             STOP => ("engine_stop", false),
             FORMAT => ("storage_format", false),
             _ => return self.service.call(request, responder),
         };
         let credentials = responder.credentials();
         let mut record = AuditRecord::new(action, credentials);
+        let is_for_node = request.header.opcode() == NODE_KEY;
+        let node = postcard::from_bytes::<NodeKeyRequest>(request.body).ok().filter(|_| is_for_node);
+        let is_from_agent = responder.is_from_agent();
         self.given.set(None);
         self.service.call(request, responder);
         match self.given.take() {
             Some(Who { uid, gid, serial, expires, .. }) => {
-                record.detail("user", uid);
-                record.detail("group", gid);
+                match node {
+                    Some(NodeKeyRequest { subject, uids, gids, root_as, .. }) => {
+                        record.detail("subject", subject);
+                        record.detail("uids", uids);
+                        record.detail("gids", gids);
+                        record.detail("root_as", root_as);
+                    }
+                    None => {
+                        record.detail("user", uid);
+                        record.detail("group", gid);
+                    }
+                }
                 record.detail("serial", serial);
                 record.detail("expires", expires);
             }
-            None if !(self.may_administer)(credentials) => record.refuse(Status::NOT_PERMITTED),
-            None if action == "storage_format" && !self.service.may_format(credentials) => {
+            None if is_from_agent || !(self.may_administer)(credentials) => {
+                record.refuse(Status::NOT_PERMITTED)
+            }
+            None if (is_for_node || action == "storage_format") && !self.service.may_format(credentials) => {
                 record.refuse(Status::NOT_PERMITTED);
             }
             None if is_for_key => record.refuse(Status::INVALID),

@@ -200,6 +200,7 @@ fn engine(file: &ServerFile, number: usize, section: &EngineSection, report: &mu
         log_file: section.log_file.clone().or_else(|| file.control_log_file.clone()),
         format_when_empty: false,
         administrators: file.administrators.clone(),
+        clients_per_target: file.clients_per_target,
         scrub: scrub_config(section, &format!("engines[{number}]"), report),
         fault_path: file.fault_path.clone(),
         secret_file: file.secret_file.clone(),

@@ -62,6 +62,14 @@ fn is_over_budget(error: &serde_saphyr::Error) -> bool {
     }
 }
 
+fn clients_per_target(keys: &mut Section<'_>) -> u32 {
+    let clients = keys.optional("clients_per_target").unwrap_or(crate::config::CLIENTS_PER_TARGET);
+    if !(16..=1_000_000).contains(&clients) {
+        keys.problem("clients_per_target", &clients.to_string(), "give a number from 16 to 1000000");
+    }
+    clients
+}
+
 fn file(mut keys: Section<'_>) -> ServerFile {
     let mut file = ServerFile {
         name: keys.optional("name").unwrap_or_else(default_system),
@@ -74,6 +82,7 @@ fn file(mut keys: Section<'_>) -> ServerFile {
         control_log_mask: keys.optional("control_log_mask").unwrap_or_else(default_log_mask),
         control_log_file: keys.optional("control_log_file"),
         administrators: keys.optional("administrators").unwrap_or_default(),
+        clients_per_target: clients_per_target(&mut keys),
         mgmt_svc_replicas: replicas(&mut keys),
         fault_path: keys.optional("fault_path"),
         secret_file: keys.optional("secret_file"),

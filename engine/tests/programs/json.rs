@@ -28,7 +28,11 @@ fn commands(name: &str, of: &[&str]) -> Vec<String> {
 }
 
 /// The engine is formatted already, wants no keys, and has nobody who would go on without it.
-const REFUSED: [&str; 23] = [
+const REFUSED: [&str; 27] = [
+    "dmg node add login",
+    "dmg node list",
+    "dmg node revoke login",
+    "daos agent --node-key /absent",
     "dmg storage add",
     "dmg storage grow",
     "dmg storage remove --uuid 6f1c0e1a-55b7-4c39-9d0e-2a8f3b7c41d5",
@@ -118,6 +122,9 @@ pub fn every_command() {
         (&["pool", "overwrite-acl", "--acl-file", &list, "tank"], Some("absent")),
         (&["pool", "delete-acl", "--principal", "EVERYONE@", "tank"], Some("absent")),
         (&["user", "add", "root"], None),
+        (&["node", "add", "login"], None),
+        (&["node", "list"], None),
+        (&["node", "revoke", "login"], None),
         (&["user", "list"], None),
         (&["user", "revoke", "root"], None),
         (&["user", "s3-key", "root"], Some("absent")),
@@ -201,6 +208,7 @@ pub fn every_command() {
             &["filesystem", "remove", "--recursive", "daos://tank/tree/folder"],
             Some("daos://tank/tree/folder"),
         ),
+        (&["agent", "--node-key", "/absent"], None),
         (&["container", "destroy", "tank", "box"], Some("box")),
     ];
     let last: &[(&[&str], Option<&str>)] = &[

@@ -8,6 +8,7 @@
 use std::{fs::File, future::ready, io, ops::Range, rc::Rc, sync::Arc};
 
 use daos_drives::{CLUSTER_BYTES, Device, Source};
+use daos_pmem::LibPmem;
 use daos_xstream::{Doing, Durability, Env, IoBuffer, MediaError, Spawn, Transfer};
 use rustix::{
     fs::{FallocateFlags, fallocate},
@@ -21,6 +22,7 @@ pub struct Dax {
     /// It holds the lock.
     file: File,
     is_emulated: bool,
+    library: &'static LibPmem,
 }
 
 // SAFETY: the mapping belongs to no thread. The layer above gives a cluster to one file, whose owner orders the transfers to it.
@@ -31,13 +33,14 @@ unsafe impl Sync for Dax {}
 impl Dax {
     /// Maps the first `bytes` of a file. Unless it `is_emulated`, a file system without DAX gives [`io::ErrorKind::Unsupported`].
     pub fn map(file: File, bytes: u64, is_emulated: bool) -> io::Result<Self> {
+        let library = LibPmem::load().map_err(io::Error::other)?;
         fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
         let flags = if is_emulated { MapFlags::SHARED } else { MapFlags::SHARED_VALIDATE | MapFlags::SYNC };
         // SAFETY: a new mapping at an address of the kernel's choice touches nothing in use.
         let address = unsafe {
             mmap(std::ptr::null_mut(), bytes as usize, ProtFlags::READ | ProtFlags::WRITE, flags, &file, 0)
         }?;
-        Ok(Self { address: address.cast(), bytes, file, is_emulated })
+        Ok(Self { address: address.cast(), bytes, file, is_emulated, library })
     }
 
     /// The address of `length` mapped bytes.
@@ -93,8 +96,8 @@ impl<E: Env> Device for Attached<E> {
     fn write(&self, offset: u64, buffer: IoBuffer, _: Durability) -> Transfer {
         let written = self.dax.at(offset, buffer.len()).map(|to| {
             // SAFETY: as for a read.
-            unsafe { pmem::nodrain::copy_nooverlapping(buffer.as_slice().as_ptr(), to, buffer.len()) };
-            pmem::drain();
+            unsafe { (self.dax.library.memcpy_nodrain)(to, buffer.as_slice().as_ptr(), buffer.len()) };
+            (self.dax.library.drain)();
         });
         let pause = self.env.scheduler().should_yield().then(|| self.env.scheduler().yield_now());
         // A writer that never has to wait would keep the core.
@@ -115,8 +118,8 @@ impl<E: Env> Device for Attached<E> {
             for offset in bytes.step_by(CLUSTER_BYTES as usize) {
                 let to = self.dax.at(offset, CLUSTER_BYTES as usize)?;
                 // SAFETY: `at` has checked the range.
-                unsafe { pmem::nodrain::write_bytes(to, 0, CLUSTER_BYTES as usize) };
-                pmem::drain();
+                unsafe { (self.dax.library.memset_nodrain)(to, 0, CLUSTER_BYTES as usize) };
+                (self.dax.library.drain)();
                 self.env.scheduler().yield_now().await;
             }
             Ok(())

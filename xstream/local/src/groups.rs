@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The groups that the peer had when it connected (`SO_PEERGROUPS`). The kernel keeps them with the socket.
-pub(crate) fn peer_groups(socket: impl AsFd) -> io::Result<Vec<u32>> {
+pub fn peer_groups(socket: impl AsFd) -> io::Result<Vec<u32>> {
     const GID_BYTES: usize = size_of::<libc::gid_t>();
     let mut groups: Vec<libc::gid_t> = vec![0; 64];
     loop {

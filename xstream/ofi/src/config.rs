@@ -63,6 +63,7 @@ impl OfiConfig {
     pub fn client_of(address: Address) -> Self {
         Self {
             provider: crate::provider_of(address.fabric()).to_owned(),
+            peers_max: 1 << 18,
             keep_alive_idle: Duration::from_secs(2),
             keep_alive_timeout: Duration::from_secs(2),
             ..Self::at(Place::ClientOf(address))

@@ -136,6 +136,9 @@ impl OfiFabric {
                         state.peers.count()
                     )));
                 }
+                if state.peers.count() % 64 == 63 {
+                    crate::raw::sockets::raise_limit_if_half_used(state.peers.count() as u64);
+                }
                 let destination = inner.destination(state, &name)?;
                 let stage = Stage::Introducing { deadline, hello: Some(now) };
                 state.peers.add(&name, destination, stage, inner.rng.next_u64(), now)

@@ -67,6 +67,8 @@ pub(crate) struct Peer {
     pub(crate) known: bool,
     /// When something came from it.
     pub(crate) heard: Time,
+    /// How much of [`Peers::absent`] its times allow for.
+    pub(crate) absent: Duration,
     /// Messages that came from it.
     pub(crate) messages: u64,
     /// Since when nothing can be sent to it.
@@ -156,6 +158,10 @@ pub(crate) struct Peers {
     rivals: BTreeMap<Box<[u8]>, PeerId>,
     /// Addresses in libfabric's address vector, and how many peers have them.
     destinations: BTreeMap<Box<[u8]>, (Destination, u32)>,
+    /// Where the next slice begins.
+    next_slot: usize,
+    /// For how long, in all, the endpoint was not polled.
+    pub(crate) absent: Duration,
     strangers: usize,
     introducing: usize,
     /// How many peers of each host are not admitted yet.
@@ -267,6 +273,7 @@ impl Peers {
             send_token: 0,
             known: false,
             heard: now,
+            absent: self.absent,
             messages: 0,
             stalled: None,
             try_again: now,
@@ -366,6 +373,16 @@ impl Peers {
         assert!(earlier.is_none(), "the address was released");
     }
 
+    /// Up to `count` peers that follow those of the last call. After the last one it begins again.
+    pub(crate) fn next_slice(&mut self, count: usize) -> impl Iterator<Item = &mut Peer> {
+        let first = if self.count() <= count { 0 } else { self.next_slot };
+        let taken = self.slots[first..].iter().enumerate().filter(|(_, slot)| slot.peer.is_some());
+        let end = taken.map(|(place, _)| first + place).nth(count);
+        self.next_slot = end.unwrap_or(0);
+        let end = end.unwrap_or(self.slots.len());
+        self.slots[first..end].iter_mut().filter_map(|slot| slot.peer.as_mut())
+    }
+
     /// All peers, by slot.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
         self.slots.iter_mut().filter_map(|slot| slot.peer.as_mut())
@@ -388,6 +405,16 @@ mod tests {
         assert!(peers.get(first).is_none() && peers.get(second).is_some());
         assert!(peers.remove(first).is_none());
         assert_eq!((peers.count(), peers.strangers()), (1, 1));
+    }
+
+    #[test]
+    fn slices_take_each_peer_in_turn() {
+        let mut peers = Peers::default();
+        let ids = Vec::from_iter((0..8).map(|name| peers.add(&[name], 1, STRANGER, 77, Time(0))));
+        peers.remove(ids[3]);
+        let mut next = |count| Vec::from_iter(peers.next_slice(count).map(|peer| peer.name[0]));
+        assert_eq!([3, 3, 3, 3].map(&mut next), [vec![0, 1, 2], vec![4, 5, 6], vec![7], vec![0, 1, 2]]);
+        assert_eq!(next(7), [0, 1, 2, 4, 5, 6, 7]);
     }
 
     #[test]

@@ -12,8 +12,11 @@ use crate::{
 
 /// Polls between looks at the clock while the endpoint is polled without a pause.
 const POLLS_PER_LOOK: u32 = 32;
-/// Time between walks over all peers.
+/// Time between two looks at some of the peers.
 const TICK: Duration = Duration::from_millis(50);
+/// So many are looked at, unless a walk over all would then take longer than `WALK_MAX`.
+const PEERS_PER_TICK: usize = 512;
+const WALK_MAX: Duration = Duration::from_secs(2);
 /// Time between repeated introductions.
 const HELLO_AGAIN: Duration = Duration::from_millis(500);
 /// How soon to look again when libfabric has no room, or no connection yet.
@@ -89,7 +92,13 @@ impl Inner {
         }
         let (mut lost, mut callers, mut silent) = (Vec::new(), Vec::new(), Vec::new());
         let ends_silent_connections = state.silence.is_some();
-        for peer in state.peers.iter_mut() {
+        state.peers.absent += absent;
+        // A peer is looked at several times between its ping and its end, however seldom the endpoint is polled.
+        let walk = (config.keep_alive_timeout / 4).clamp(TICK, WALK_MAX);
+        let share = state.peers.count() as f64 * passed.div_duration_f64(walk);
+        let (all_absent, slice) = (state.peers.absent, PEERS_PER_TICK.max(share as usize));
+        for peer in state.peers.next_slice(slice) {
+            let absent = all_absent - std::mem::replace(&mut peer.absent, all_absent);
             if let Some(newcomer) = &mut peer.newcomer {
                 newcomer.deadline = newcomer.deadline + absent;
                 if now >= newcomer.deadline {
@@ -105,8 +114,8 @@ impl Inner {
                 }
                 Stage::Introducing { .. } => {}
                 Stage::Established => {
-                    peer.heard = peer.heard + absent;
-                    peer.stalled = peer.stalled.map(|since| since + absent);
+                    peer.heard = now.min(peer.heard + absent);
+                    peer.stalled = peer.stalled.map(|since| now.min(since + absent));
                     let idle = now.since(peer.heard);
                     let stalled = peer.stalled.map_or(Duration::ZERO, |since| now.since(since));
                     // A connection over which nothing is sent counts as a stranger's, so busy peers are pinged, too.
@@ -190,7 +199,11 @@ impl Inner {
             return state.now + RETRY;
         }
         let walking = state.silence.as_ref().is_some_and(|(_, silence)| silence.is_walking());
-        if walking || state.transfers.count() > 0 || state.peers.introducing() > 0 || !state.fenced.is_empty()
+        if walking
+            || state.peers.count() > PEERS_PER_TICK
+            || state.transfers.count() > 0
+            || state.peers.introducing() > 0
+            || !state.fenced.is_empty()
         {
             return state.now + TICK;
         }

@@ -1,5 +1,7 @@
 //! The fabric as the layers above see it.
 
+mod answering;
+mod calling;
 mod messages;
 mod transfers;
 
@@ -20,13 +22,15 @@ use daos_xstream::{
 };
 
 use self::{
+    answering::{Hellos, Places, Round},
+    calling::Greetings,
     messages::Rejected,
     transfers::{Begun, Carrier, Transfers},
 };
 use crate::{
-    BulkEncryption, Keys, Role, Who,
+    BulkEncryption, Keys, Protected, Role, UserKey, Who,
     bulk::exposures::Exposures,
-    channel::{self, Channel, Greeting},
+    channel::{Channel, Greeting},
     keys::Claim,
     wire::{self, Kind, OVERHEAD},
 };
@@ -35,12 +39,8 @@ use crate::{
 pub const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a peer has to answer a handshake.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How soon a first message is sent again for which the fabric below had no room.
-const AGAIN: Duration = Duration::from_millis(1);
-/// Who has not said who he is.
-const NOBODY: Who = Who { role: Role::User, uid: u32::MAX, gid: u32::MAX, serial: 0, expires: 0 };
 /// Polls between two looks at the clock.
-const POLLS_PER_LOOK: u32 = 256;
+const POLLS_PER_LOOK: u32 = 64;
 /// How often the log names a user whose bulk data is plain, or who is refused for that.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Why a connection ends whose bulk data does not fit its tag.
@@ -62,6 +62,9 @@ impl<F: Fabric + Clone> Clone for Secure<F> {
 /// Says why somebody is not welcome, although he has a key.
 type Objection = dyn Fn(&Who) -> Option<&'static str>;
 
+/// See [`Secure::with_renewal`].
+type Renewal = dyn Fn(bool) -> UserKey;
+
 struct Guard<F: Fabric> {
     keys: Keys,
     bulk: Cell<BulkEncryption>,
@@ -73,14 +76,19 @@ struct Guard<F: Fabric> {
     now: Box<dyn Fn() -> Time>,
     objection: Box<Objection>,
     peers: RefCell<BTreeMap<PeerId, Peer>>,
-    /// Connections that one user may have.
-    per_user_max: Cell<usize>,
-    /// Calls that have not been answered.
-    greetings: Cell<u32>,
+    hellos: RefCell<Hellos>,
+    places: RefCell<Places>,
+    /// Without it no key of an agent is admitted.
+    protected: OnceCell<Protected>,
+    renewal: OnceCell<Box<Renewal>>,
+    /// An engine has refused the last key of `renewal`.
+    was_refused: Cell<bool>,
+    greetings: RefCell<Greetings>,
     /// What was disconnected here: the layer above has to hear of it.
     closed: RefCell<Vec<PeerId>>,
     polls: Cell<u32>,
     next_look: Cell<Time>,
+    round: Cell<Round>,
     /// Room for one message before and after it is encrypted.
     rooms: RefCell<(Vec<u8>, Vec<u8>)>,
 }
@@ -93,6 +101,8 @@ struct Peer {
     caller: Option<(Claim, Channel)>,
     /// The stated identity. It becomes the caller with its first sealed message.
     claimant: Option<(Claim, Channel)>,
+    /// The user whose place it takes.
+    place_of: Option<u32>,
     waiting: Vec<Waker>,
     /// When it has to have proved something, if it has called.
     due: Option<Time>,
@@ -108,8 +118,6 @@ enum Call {
     None,
     Greeted {
         greeting: Box<Greeting>,
-        /// The first message, if it could not be sent yet.
-        unsent: Option<Vec<u8>>,
         deadline: Time,
     },
     Open(Box<Channel>),
@@ -133,8 +141,13 @@ impl<F: Fabric> Secure<F> {
             now: Box::new(now),
             objection: Box::new(objection),
             peers: RefCell::default(),
-            per_user_max: Cell::new(usize::MAX),
-            greetings: Cell::new(0),
+            hellos: RefCell::default(),
+            places: RefCell::default(),
+            protected: OnceCell::new(),
+            renewal: OnceCell::new(),
+            was_refused: Cell::new(false),
+            greetings: RefCell::default(),
+            round: Cell::default(),
             closed: RefCell::default(),
             polls: Cell::new(0),
             next_look: Cell::new(Time(0)),
@@ -147,7 +160,34 @@ impl<F: Fabric> Secure<F> {
     #[must_use]
     pub fn with_connections_per_user(self, connections: usize) -> Self {
         if let Some(guard) = &self.guard {
-            guard.per_user_max.set(connections);
+            guard.places.borrow_mut().per_user_max = connections;
+        }
+        self
+    }
+
+    /// Refuses users when they have `connections` together. Refusals for lack of a place name `remedy`.
+    #[must_use]
+    pub fn with_connections_of_users(self, connections: usize, remedy: &str) -> Self {
+        if let Some(guard) = &self.guard {
+            let places = &mut *guard.places.borrow_mut();
+            (places.all_max, places.remedy) = (connections, format!(", or {remedy}"));
+        }
+        self
+    }
+
+    /// Admits the keys that agents make, within the limits of their nodes. The objection is asked about user and node.
+    /// Their expiry refuses new connections, and ends none.
+    #[must_use]
+    pub fn with_nodes(self, protected: Protected) -> Self {
+        self.guard.iter().for_each(|guard| drop(guard.protected.set(protected.clone())));
+        self
+    }
+
+    /// Asks `renewal` for the key before each handshake. Its argument says that an engine has refused the last one.
+    #[must_use]
+    pub fn with_renewal(self, renewal: impl Fn(bool) -> UserKey + 'static) -> Self {
+        if let Some(guard) = &self.guard {
+            guard.renewal.get_or_init(|| Box::new(renewal));
         }
         self
     }
@@ -173,119 +213,16 @@ impl<F: Fabric> Secure<F> {
         Self { below, guard: None }
     }
 
-    /// Begins a call, unless there is one.
-    fn greet(&self, guard: &Guard<F>, id: PeerId) {
-        let mut peers = guard.peers.borrow_mut();
-        let peer = peers.entry(id).or_default();
-        if !matches!(peer.call, Call::None) {
-            return;
-        }
-        let (claim, key) = guard.keys.own();
-        let (greeting, message) = Greeting::new(&key, guard.offers_bulk());
-        let hello = [&[Kind::Hello as u8][..], &claim.to_bytes(), &message].concat();
-        let deadline = (guard.now)() + PATIENCE;
-        peer.call = Call::Greeted { greeting: Box::new(greeting), unsent: Some(hello), deadline };
-        guard.greetings.set(guard.greetings.get() + 1);
-        drop(peers);
-        self.look_at_greetings(guard);
-    }
-
-    /// Sends first messages that are left, and gives up calls that nobody answers.
-    fn look_at_greetings(&self, guard: &Guard<F>) {
-        let now = (guard.now)();
-        for (id, peer) in guard.peers.borrow_mut().iter_mut() {
-            let Call::Greeted { unsent, deadline, .. } = &mut peer.call else { continue };
-            if let Some(hello) = unsent {
-                match self.below.send(*id, &[hello]) {
-                    Ok(()) => *unsent = None,
-                    Err(FabricError::Busy) => {}
-                    Err(error) => {
-                        guard.answered(peer, Call::Failed(error));
-                        continue;
-                    }
-                }
-            }
-            if now >= *deadline {
-                let what = "no answer to the handshake: is it an engine of this version?";
-                guard.answered(peer, Call::Failed(FabricError::Unreachable(what.to_owned())));
-            }
-        }
-    }
-
     /// Does what has to be done now and then.
     fn look(&self, guard: &Guard<F>) {
         let polls = guard.polls.get().wrapping_add(1);
         guard.polls.set(polls);
-        if guard.greetings.get() > 0 {
+        if !guard.greetings.borrow().is_empty() {
             self.look_at_greetings(guard);
         }
-        if !polls.is_multiple_of(POLLS_PER_LOOK) || (guard.now)() < guard.next_look.get() {
-            return;
-        }
-        guard.next_look.set((guard.now)() + LOOK_INTERVAL);
-        guard.exposures.borrow_mut().trim();
-        let now = (guard.now)();
-        let unwelcome = |peer: &Peer| match &peer.caller {
-            Some((Claim { who, .. }, _)) => (guard.objection)(who).map(|why| (*who, why)),
-            None if matches!(peer.call, Call::Greeted { .. } | Call::Open(_)) => None,
-            None => peer.due.filter(|due| *due <= now).map(|_| (NOBODY, "it has proved nothing")),
-        };
-        let gone: Vec<PeerId> = guard
-            .peers
-            .borrow()
-            .iter()
-            .filter_map(|(id, peer)| {
-                let (who, why) = unwelcome(peer)?;
-                tracing::info!(uid = who.uid, key = who.serial, "a caller is disconnected: {why}");
-                Some(*id)
-            })
-            .collect();
-        for id in gone {
-            if guard.forget(id) {
-                guard.closed.borrow_mut().push(id);
-            }
-            self.below.disconnect(id);
-        }
-    }
-
-    /// Answers a first message.
-    fn answer(&self, guard: &Guard<F>, id: PeerId, bytes: &[u8]) {
-        // Who is called as a user has nothing to prove.
-        let Keys::Engine(secret) = &guard.keys else { return };
-        let due = (guard.now)() + PATIENCE;
-        guard.peers.borrow_mut().entry(id).or_default().due.get_or_insert(due);
-        let Some((claim, message)) = Claim::from_prefix(bytes) else { return };
-        let who = claim.who;
-        let refuse = |why: &str| {
-            tracing::debug!(?who, "a caller is refused: {why}");
-            let _ = self.below.send(id, &[&[Kind::Refused as u8], why.as_bytes()]);
-        };
-        // The key first: only who has it may learn anything.
-        let Some((channel, welcome)) = channel::answer(&secret.key(&claim), message, guard.offers_bulk())
-        else {
-            return refuse("the key is not of this system");
-        };
-        if let Some(why) = (guard.objection)(&who) {
-            return refuse(why);
-        }
-        if channel.bulk.is_none() && !guard.accepts_plain(&who) {
-            return refuse(match who.role {
-                Role::User => {
-                    "this system requires encrypted bulk data (bulk_encryption: required): update this program"
-                }
-                Role::Engine => {
-                    "the peer requires encrypted bulk data (bulk_encryption: required): update this engine, or remove its bulk_encryption: off"
-                }
-            });
-        }
-        if guard.has_too_many(&who, id) {
-            let most = guard.per_user_max.get();
-            return refuse(&format!(
-                "one user may have at most {most} connections to a target: end some programs"
-            ));
-        }
-        if self.below.send(id, &[&[Kind::Welcome as u8], &welcome]).is_ok() {
-            guard.peers.borrow_mut().entry(id).or_default().claimant = Some((claim, channel));
+        let may_be_due = polls.is_multiple_of(POLLS_PER_LOOK) || !matches!(guard.round.get(), Round::Over);
+        if may_be_due && (guard.now)() >= guard.next_look.get() {
+            self.look_at_callers(guard);
         }
     }
 }
@@ -330,74 +267,13 @@ impl<F: Fabric> Guard<F> {
         below.disconnect(id);
     }
 
-    /// Whether a user has all the connections that it may have, not counting `id`.
-    fn has_too_many(&self, who: &Who, id: PeerId) -> bool {
-        let (peers, most) = (self.peers.borrow(), self.per_user_max.get());
-        let is_same =
-            |(other, _): &(Claim, Channel)| other.who.role == Role::User && other.who.uid == who.uid;
-        let is_own = |(other, peer): &(&PeerId, &Peer)| {
-            **other != id && peer.caller.iter().chain(&peer.claimant).any(is_same)
-        };
-        who.role == Role::User && peers.len() >= most && peers.iter().filter(is_own).count() >= most
-    }
-
-    /// Notes what became of a call.
-    fn answered(&self, peer: &mut Peer, outcome: Call) {
-        if matches!(mem::replace(&mut peer.call, outcome), Call::Greeted { .. }) {
-            self.greetings.set(self.greetings.get() - 1);
-        }
-        peer.waiting.drain(..).for_each(Waker::wake);
-    }
-
     /// Forgets a peer; false if the layer above knows nothing of it.
     fn forget(&self, id: PeerId) -> bool {
         let Some(mut peer) = self.peers.borrow_mut().remove(&id) else { return false };
         let was_known = peer.caller.is_some() || matches!(peer.call, Call::Open(_));
-        self.answered(&mut peer, Call::None);
+        peer.place_of.into_iter().for_each(|uid| self.places.borrow_mut().free(uid));
+        self.answered(id, &mut peer, Call::None);
         was_known
-    }
-
-    /// Forgets a call that has failed: the next attempt begins anew. True: the peer has not called this side either.
-    fn forget_call(&self, id: PeerId) -> bool {
-        let mut peers = self.peers.borrow_mut();
-        let Some(peer) = peers.get_mut(&id).filter(|peer| matches!(peer.call, Call::Failed(_))) else {
-            return false;
-        };
-        peer.call = Call::None;
-        let is_alone = peer.caller.is_none() && peer.claimant.is_none();
-        if is_alone {
-            peers.remove(&id);
-        }
-        is_alone
-    }
-
-    fn take_welcome(&self, id: PeerId, answer: &[u8]) {
-        let mut peers = self.peers.borrow_mut();
-        let Some(peer) = peers.get_mut(&id).filter(|peer| matches!(peer.call, Call::Greeted { .. })) else {
-            return;
-        };
-        let Call::Greeted { greeting, .. } = mem::take(&mut peer.call) else {
-            unreachable!("looked at just now")
-        };
-        self.greetings.set(self.greetings.get() - 1);
-        let refused = |why: &str| Call::Failed(FabricError::Refused(why.to_owned()));
-        let call = match greeting.finish(answer) {
-            None => refused("the peer does not know the secret of this system"),
-            Some(channel) if channel.bulk.is_none() && !self.accepts_plain(&Who::ENGINE) => refused(
-                "the peer does not encrypt bulk data, which is required here: update it, or remove its bulk_encryption: off",
-            ),
-            Some(channel) => Call::Open(Box::new(channel)),
-        };
-        self.answered(peer, call);
-    }
-
-    fn take_refusal(&self, id: PeerId, why: &[u8]) {
-        let mut peers = self.peers.borrow_mut();
-        if let Some(peer) = peers.get_mut(&id).filter(|peer| matches!(peer.call, Call::Greeted { .. })) {
-            let why: String =
-                String::from_utf8_lossy(why).chars().filter(|c| !c.is_control()).take(200).collect();
-            self.answered(peer, Call::Failed(FabricError::Refused(why)));
-        }
     }
 }
 
@@ -408,7 +284,7 @@ impl<F: Fabric, S: Sink> Sink for Opened<'_, F, S> {
     fn message(&mut self, id: PeerId, bytes: &[u8]) {
         let Self(secure, guard, sink) = self;
         match wire::split(bytes) {
-            Some((Kind::Hello, rest)) => secure.answer(guard, id, rest),
+            Some((Kind::Hello, rest)) => guard.take_hello(id, rest),
             Some((Kind::Welcome, rest)) => guard.take_welcome(id, rest),
             Some((Kind::Refused, rest)) => guard.take_refusal(id, rest),
             Some(sealed) => {
@@ -487,6 +363,11 @@ impl<F: Fabric> Fabric for Secure<F> {
         Ok(caller.map(|(claim, _)| claim.groups.clone()).unwrap_or_default())
     }
 
+    fn is_from_agent(&self, peer: PeerId) -> bool {
+        let has_node = |peer: &Peer| peer.caller.as_ref().is_some_and(|(claim, _)| claim.node.is_some());
+        self.guard.as_ref().is_some_and(|guard| guard.peers.borrow().get(&peer).is_some_and(has_node))
+    }
+
     fn credentials(&self, peer: PeerId) -> Option<Credentials> {
         let Some(guard) = &self.guard else { return self.below.credentials(peer) };
         let peers = guard.peers.borrow();
@@ -522,7 +403,8 @@ impl<F: Fabric> Fabric for Secure<F> {
         self.look(guard);
         let closed = mem::take(&mut *guard.closed.borrow_mut());
         closed.iter().for_each(|id| sink.closed(*id));
-        closed.len() + self.below.poll(limit, &mut Opened(self, guard, sink))
+        let happened = closed.len() + self.below.poll(limit, &mut Opened(self, guard, sink));
+        happened + if guard.hellos.borrow().is_empty() { 0 } else { self.answer_some(guard) }
     }
 
     fn expose(
@@ -596,7 +478,7 @@ impl<F: Fabric + Park> Park for Secure<F> {
         if let Some(guard) = &self.guard {
             // The next poll follows a pause of unknown length.
             guard.polls.set(POLLS_PER_LOOK - 1);
-            if !guard.closed.borrow().is_empty() {
+            if !guard.closed.borrow().is_empty() || !guard.hellos.borrow().is_empty() {
                 return false;
             }
         }
@@ -606,18 +488,8 @@ impl<F: Fabric + Park> Park for Secure<F> {
     fn wake_at(&self) -> Time {
         let below = self.below.wake_at();
         let Some(guard) = &self.guard else { return below };
-        let peers = guard.peers.borrow();
-        if guard.greetings.get() == 0 {
-            // The usual case, before every sleep of a core: it must not cost a walk over all peers.
-            return if peers.is_empty() { below } else { below.min(guard.next_look.get()) };
-        }
-        let wishes = peers.values().map(|peer| match &peer.call {
-            Call::Greeted { unsent: Some(_), .. } => (guard.now)() + AGAIN,
-            Call::Greeted { deadline, .. } => *deadline,
-            _ if peer.caller.is_some() || peer.due.is_some() => guard.next_look.get(),
-            _ => Time::NEVER,
-        });
-        wishes.fold(below, Time::min)
+        let look = if guard.peers.borrow().is_empty() { Time::NEVER } else { guard.next_look.get() };
+        below.min(look).min(guard.greetings.borrow().wake_at(&guard.now))
     }
 
     fn unpark(&self) {

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use crate::NodeClaim;
+
 /// Bytes that a secret has at least.
 const SECRET_BYTES_MIN: usize = 16;
 
@@ -43,9 +45,11 @@ pub struct Who {
 pub(crate) struct Claim {
     pub who: Who,
     pub groups: Groups,
+    /// The node whose agent has made the key.
+    pub node: Option<NodeClaim>,
 }
 
-/// The fixed part of a [`Claim`] as it travels, and as it goes into the key. The group IDs follow it.
+/// The fixed part of a [`Claim`] as it travels, and as it goes into the key. The group IDs follow it, and with role 3 a node's claim.
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 struct ClaimHeader {
@@ -68,7 +72,8 @@ impl Claim {
         let (who, groups) = (self.who, self.groups.ids());
         let role = match who.role {
             Role::Engine => 1,
-            Role::User => 2,
+            Role::User if self.node.is_none() => 2,
+            Role::User => 3,
         };
         let header = ClaimHeader {
             role: U32::new(role),
@@ -78,7 +83,9 @@ impl Claim {
             serial: U64::new(who.serial),
             expires: U64::new(who.expires),
         };
-        header.as_bytes().iter().copied().chain(groups.iter().flat_map(|gid| gid.to_le_bytes())).collect()
+        let groups = groups.iter().flat_map(|gid| gid.to_le_bytes());
+        let node = self.node.into_iter().flat_map(NodeClaim::to_bytes);
+        header.as_bytes().iter().copied().chain(groups).chain(node).collect()
     }
 
     /// The claim at the start of `bytes`, and the rest.
@@ -86,7 +93,7 @@ impl Claim {
         let (header, rest) = ClaimHeader::read_from_prefix(bytes).ok()?;
         let role = match header.role.get() {
             1 => Role::Engine,
-            2 => Role::User,
+            2 | 3 => Role::User,
             _ => return None,
         };
         let count = Some(header.group_count.get() as usize).filter(|count| *count <= GROUPS_MAX)?;
@@ -94,13 +101,33 @@ impl Claim {
         let groups = Groups::try_from(ids.iter().map(|gid| gid.get()).collect::<Vec<_>>()).ok()?;
         let (uid, gid) = (header.uid.get(), header.gid.get());
         let who = Who { role, uid, gid, serial: header.serial.get(), expires: header.expires.get() };
-        Some((Self { who, groups }, rest))
+        let (node, rest) = match header.role.get() {
+            3 => NodeClaim::from_prefix(rest).map(|(node, rest)| (Some(node), rest))?,
+            _ => (None, rest),
+        };
+        Some((Self { who, groups, node }, rest))
     }
 }
 
 /// A key of 32 bytes. It is never printed by accident.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Key(pub [u8; 32]);
+
+impl Key {
+    /// The key for `claim`. Each kind of claim has a `purpose` of its own.
+    pub fn derive(&self, purpose: &[u8], claim: &[u8]) -> Self {
+        let mut mac = Blake2sMac256::new_from_slice(&self.0).expect("BLAKE2s takes keys of 32 bytes");
+        mac.update(purpose);
+        mac.update(claim);
+        Self(mac.finalize().into_bytes().into())
+    }
+}
+
+pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let digit = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
+    let (pairs, []) = text.as_bytes().as_chunks() else { return None };
+    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
+}
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -110,7 +137,7 @@ impl fmt::Debug for Key {
 
 /// What all engines of a system know, and nobody else.
 #[derive(Clone, Debug)]
-pub struct Secret(Key);
+pub struct Secret(pub(crate) Key);
 
 /// A text or a file that holds no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -135,10 +162,10 @@ impl Secret {
 
     /// The key that proves `claim` in this system.
     pub(crate) fn key(&self, claim: &Claim) -> Key {
-        let mut mac = Blake2sMac256::new_from_slice(&self.0.0).expect("BLAKE2s takes keys of 32 bytes");
-        mac.update(b"daos-rs key 1 ");
-        mac.update(&claim.to_bytes());
-        Key(mac.finalize().into_bytes().into())
+        match claim.node {
+            Some(node) => self.give_to_node(node).key_of(claim),
+            None => self.0.derive(b"daos-rs key 1 ", &claim.to_bytes()),
+        }
     }
 
     /// Gives a user a key without supplementary groups.
@@ -148,7 +175,7 @@ impl Secret {
 
     /// Gives a user a key that also proves membership in `groups`.
     pub fn give_with_groups(&self, who: Who, groups: Groups) -> UserKey {
-        let claim = Claim { who, groups };
+        let claim = Claim { who, groups, node: None };
         UserKey { key: self.key(&claim), claim }
     }
 }
@@ -166,6 +193,11 @@ impl UserKey {
     pub fn who(&self) -> Who {
         self.claim.who
     }
+
+    /// Whether an agent has made it, and no engine.
+    pub fn is_from_agent(&self) -> bool {
+        self.claim.node.is_some()
+    }
 }
 
 impl fmt::Display for UserKey {
@@ -179,11 +211,7 @@ impl FromStr for UserKey {
     type Err = BadKey;
 
     fn from_str(text: &str) -> Result<Self, BadKey> {
-        let digits = text.trim().strip_prefix("daos-user-1-").ok_or(BadKey::Malformed)?.as_bytes();
-        let digit = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
-        let byte = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
-        let bytes: Option<Vec<u8>> = digits.chunks_exact(2).map(byte).collect();
-        let parsed = bytes.filter(|bytes| 2 * bytes.len() == digits.len()).and_then(|bytes| {
+        let parsed = text.trim().strip_prefix("daos-user-1-").and_then(from_hex).and_then(|bytes| {
             let (claim, key) =
                 Claim::from_prefix(&bytes).filter(|(claim, _)| claim.who.role == Role::User)?;
             Some(Self { claim, key: Key(key.try_into().ok()?) })
@@ -220,7 +248,7 @@ impl Keys {
     pub(crate) fn own(&self) -> (Claim, Key) {
         match self {
             Self::Engine(secret) => {
-                let claim = Claim { who: Who::ENGINE, groups: Groups::default() };
+                let claim = Claim { who: Who::ENGINE, groups: Groups::default(), node: None };
                 let key = secret.key(&claim);
                 (claim, key)
             }

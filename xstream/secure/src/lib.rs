@@ -5,7 +5,8 @@
 //!
 //! ```text
 //! secret of the system ──► key of an engine
-//!                     └──► key of a user: made from the secret, and from who he is and until when
+//!                     ├──► key of a user: made from the secret, and from who he is and until when
+//!                     └──► key of a node ──► keys of its users, made by its agent
 //! ```
 //!
 //! # Invariants
@@ -14,7 +15,7 @@
 //!   user cannot say that he is somebody else: another name has another key.
 //! * Nothing of a peer reaches the layer above before the peer has used the keys of this very handshake. So a handshake that somebody
 //!   has recorded and repeats leads to nothing, and does not disturb who is connected.
-//! * Who is not welcome any more is disconnected within [`LOOK_INTERVAL`].
+//! * Who is not welcome any more is disconnected within two [`LOOK_INTERVAL`]s. No poll looks at all peers.
 //! * Bulk data is encrypted and authenticated if both sides offer that ([`BulkEncryption`]; `src/bulk.rs` says how).
 //!
 //! Why not certificates: `docs/dev/decisions/README.md`.
@@ -25,8 +26,10 @@ mod bulk;
 mod channel;
 mod fabric;
 mod keys;
+mod nodes;
 mod wire;
 
 pub use bulk::BulkEncryption;
 pub use fabric::{LOOK_INTERVAL, Secure};
 pub use keys::{BadKey, Keys, Role, Secret, UserKey, Who};
+pub use nodes::{NodeClaim, NodeKey, Protected};

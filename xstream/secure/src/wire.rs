@@ -17,6 +17,10 @@ pub const OVERHEAD: usize = HEADER_BYTES + 16;
 /// The longest message of a handshake.
 pub const HANDSHAKE_BYTES_MAX: usize = 128;
 
+/// The text of a refusal after which a caller gets a new key, and tries again.
+pub const STALE_KEY: &str =
+    "the key from this node's agent has expired; check the agent and the node's clock";
+
 /// What a message is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

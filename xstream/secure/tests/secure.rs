@@ -304,3 +304,31 @@ fn a_message_is_not_sealed_while_its_peer_is_stalled() {
     engine.network.visit_counters(&mut |_, counters| sealed = counters.sends_refused);
     assert!(sealed < busy / 2, "{sealed} messages were sealed in vain");
 }
+
+/// One poll answered up to 64 callers, and meanwhile a busy engine lost its lease.
+#[test]
+fn a_poll_answers_only_the_callers_that_it_has_time_for() {
+    let (network, time) = (below(anywhere(), 3), Rc::new(Cell::new(Time(0))));
+    let (address, answered, clock) = (network.addresses().remove(0), Rc::new(Cell::new(0)), time.clone());
+    let counted = answered.clone();
+    // Each handshake takes a millisecond.
+    let objection = move |_: &Who| {
+        counted.update(|count| count + 1);
+        time.update(|time| time + Duration::from_millis(1));
+        None
+    };
+    let engine = Secure::new(network, Keys::Engine(ours()), move || clock.get(), objection);
+    let callers = Vec::from_iter((10..30).map(|seed| client(&address, Keys::User(ours().give(ALICE)), seed)));
+    let mut calls = pin!(daos_xstream::join_all(callers.iter().map(|caller| caller.connect(&address))));
+    let connected = loop {
+        if let Poll::Ready(connected) = calls.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            break connected;
+        }
+        for caller in &callers {
+            caller.poll(64, &mut Inbox::default());
+        }
+        engine.poll(64, &mut Inbox::default());
+        assert!(answered.take() <= 1);
+    };
+    assert!(connected.iter().all(Result::is_ok));
+}

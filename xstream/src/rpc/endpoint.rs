@@ -248,6 +248,11 @@ impl<E: Env> Endpoint<E> {
         self.0.peers.find(peer).is_none_or(|peer| peer.calls_open.get() < self.0.config.calls_per_peer_max)
     }
 
+    /// Whether `peer` has sent or got a request, and has not gone since.
+    pub fn is_connected(&self, peer: PeerId) -> bool {
+        self.0.peers.find(peer).is_some()
+    }
+
     /// Forgets a peer. Calls to it end with [`RpcError::PeerGone`].
     pub fn disconnect(&self, peer: PeerId) {
         self.0.forget(peer);

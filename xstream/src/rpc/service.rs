@@ -196,6 +196,11 @@ impl<E: Env> Responder<E> {
         self.endpoint.env.fabric().credentials(self.peer.id)
     }
 
+    /// Whether the asking process has its key from an agent.
+    pub fn is_from_agent(&self) -> bool {
+        self.endpoint.env.fabric().is_from_agent(self.peer.id)
+    }
+
     /// The supplementary groups of the asking process.
     pub fn groups(&self) -> Result<Groups, TooManyGroups> {
         self.endpoint.env.fabric().groups(self.peer.id)

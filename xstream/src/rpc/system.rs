@@ -10,6 +10,7 @@
 //! | `FORMAT` | one byte, 1 to format over data | – |
 //! | `KEY` | –, or for who may stop the engine a [`KeyRequest`], postcard | the key of the caller, or of that user, as text |
 //! | `KEY_WITH_GROUPS` | –, or a [`KeyRequest`] and [`Groups`] | the same, with supplementary groups in the key |
+//! | `NODE_KEY` | a [`NodeKeyRequest`], postcard | the key of a node, as text |
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
@@ -27,7 +28,7 @@ pub const ECHO: Opcode = Opcode::new(module::SYSTEM, 1);
 pub const QUERY: Opcode = Opcode::new(module::SYSTEM, 2);
 /// The metrics, piece by piece.
 pub const TELEMETRY: Opcode = Opcode::new(module::SYSTEM, 3);
-/// Shut down cleanly. Only for the user who runs the engine, and root, on the same node.
+/// Shut down cleanly. Only for the user who runs the engine, and root, and not with a key from an agent.
 pub const STOP: Opcode = Opcode::new(module::SYSTEM, 4);
 
 /// Format the storage of an engine that waits for it. Who may stop the engine may do this.
@@ -49,6 +50,24 @@ pub fn unformatted(error: &RpcError) -> Option<&str> {
 
 /// Like [`KEY`], but the key holds the user's supplementary groups. Clients of release 0.1.0 cannot read such a key.
 pub const KEY_WITH_GROUPS: Opcode = Opcode::new(module::SYSTEM, 7);
+
+/// Makes the key of a node. Who may format may do this.
+pub const NODE_KEY: Opcode = Opcode::new(module::SYSTEM, 8);
+
+/// For whom a node's key is to vouch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeKeyRequest {
+    /// Stands for the node when its keys are revoked.
+    pub subject: u32,
+    /// Until when the key is good, in seconds since 1970; 0 for ever.
+    pub expires: u64,
+    /// The first and the last ID of its users.
+    pub uids: (u32, u32),
+    /// The same of its groups.
+    pub gids: (u32, u32),
+    /// The user and group that the node's root acts as.
+    pub root_as: Option<(u32, u32)>,
+}
 
 /// What an engine is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +117,7 @@ pub struct SystemService {
     stop: Box<dyn Fn()>,
     format: Option<Box<Format>>,
     give: Option<Box<Give>>,
+    give_to_node: Option<Box<dyn Fn(NodeKeyRequest) -> String>>,
     // What the pieces of a reading are cut from, for each reader: metrics go on changing between two of them.
     texts: RefCell<VecDeque<(PeerId, String)>>,
 }
@@ -111,7 +131,16 @@ impl SystemService {
         stop: impl Fn() + 'static,
     ) -> Self {
         let (may_stop, stop) = (Box::new(may_stop), Box::new(stop));
-        Self { info, registry, may_stop, stop, format: None, give: None, texts: RefCell::default() }
+        Self {
+            info,
+            registry,
+            may_stop,
+            stop,
+            format: None,
+            give: None,
+            give_to_node: None,
+            texts: RefCell::default(),
+        }
     }
 
     /// The same, with a way to format the storage; its argument says whether data may be lost.
@@ -126,6 +155,12 @@ impl SystemService {
         self
     }
 
+    /// The same, with a way to make the keys of nodes.
+    pub fn with_node_keys(mut self, give: impl Fn(NodeKeyRequest) -> String + 'static) -> Self {
+        self.give_to_node = Some(Box::new(give));
+        self
+    }
+
     /// `own_groups` is `None` for [`KEY`], whose keys hold no groups.
     fn key(
         &self,
@@ -136,7 +171,10 @@ impl SystemService {
         let give = self.give.as_ref().ok_or((Status::NO_SUCH_PROCEDURE, "nobody needs a key here"))?;
         // Over the network a key would only vouch for another one.
         let who = who.filter(|who| who.pid != 0);
-        let who = who.ok_or((Status::ACCESS_DENIED, "nothing vouches for who you are"))?;
+        let who = who.ok_or((
+            Status::ACCESS_DENIED,
+            "nothing vouches for who you are; keys are made only on an engine's machine",
+        ))?;
         if body.is_empty() {
             let request = KeyRequest { uid: who.uid, gid: who.gid, expires: 0 };
             return Ok(give(request, own_groups.unwrap_or_default()));
@@ -206,6 +244,19 @@ impl<E: Env> Service<E> for SystemService {
                     forget(&mut texts, request.peer);
                 }
             }
+            STOP if responder.is_from_agent() => {
+                responder.fail(
+                    Status::NOT_PERMITTED,
+                    "a key from an agent stops no engine; do it on the engine's machine",
+                );
+            }
+            NODE_KEY if self.may_format(responder.credentials()) => {
+                match (&self.give_to_node, postcard::from_bytes(request.body)) {
+                    (None, _) => responder.fail(Status::NO_SUCH_PROCEDURE, "nobody needs a key here"),
+                    (_, Err(_)) => responder.fail(Status::INVALID, "not a request for a node's key"),
+                    (Some(give), Ok(request)) => responder.reply(&[give(request).as_bytes()]),
+                }
+            }
             STOP if (self.may_stop)(responder.credentials()) => {
                 responder.reply(&[]);
                 (self.stop)();
@@ -224,7 +275,7 @@ impl<E: Env> Service<E> for SystemService {
             }
             STOP => responder
                 .fail(Status::NOT_PERMITTED, "only root and the user who runs the engine may do this"),
-            FORMAT => responder.fail(
+            FORMAT | NODE_KEY => responder.fail(
                 Status::NOT_PERMITTED,
                 "only root and the user who runs the engine may do this, from the same node (fabric local)",
             ),

@@ -51,6 +51,11 @@ pub enum Command {
     /// Objects of any type.
     #[command(subcommand, visible_alias = "obj")]
     Object(ObjectCommand),
+    /// Give the users of a node without an engine their keys, until it is ended.
+    ///
+    /// The packages start it by daos-agent.socket. It listens at /run/daos-agent/agent.sock, or where DAOS_AGENT_SOCKET says.
+    /// The system is that of /etc/daos/daos.json, or of --agent-file.
+    Agent(super::agent::Agent),
     /// Print a completion script for a shell.
     Completion {
         /// The shell.

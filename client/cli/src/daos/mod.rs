@@ -1,6 +1,7 @@
 //! `daos`: work with pools, containers, objects and files.
 
 mod accounting;
+mod agent;
 mod arguments;
 mod arrays;
 mod attributes;
@@ -40,6 +41,9 @@ pub fn main() -> ExitCode {
         return finish("daos", false, Ok(completion(shell, &mut Daos::command(), "daos")));
     }
     let json = arguments.system.json;
+    if let Command::Agent(agent) = &arguments.command {
+        return finish("daos", json, agent::run(&arguments.system, agent));
+    }
     if let Command::Filesystem(FilesystemCommand::Verify(tree)) = &arguments.command {
         let outcome = verify::run(&arguments.system, tree);
         let is_readable = matches!(outcome, Ok((_, true)));
@@ -81,7 +85,7 @@ async fn run(client: &Client, command: Command, json: bool) -> Result<Answer, Fa
         Command::Kv(command) => objects::kv(client, command, json).await,
         Command::Array(command) => arrays::run(client, command, json).await,
         Command::Object(command) => objects::object(client, command, json).await,
-        Command::Completion { .. } => unreachable!("handled before the system is asked"),
+        Command::Completion { .. } | Command::Agent(_) => unreachable!("handled before the system is asked"),
     }
 }
 

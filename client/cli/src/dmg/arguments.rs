@@ -55,6 +55,9 @@ pub enum Command {
     /// Users who come over the network.
     #[command(subcommand)]
     User(UserCommand),
+    /// Nodes without an engine, whose agents give their users keys.
+    #[command(subcommand)]
+    Node(super::nodes::NodeCommand),
     /// Metrics of the engines.
     #[command(subcommand)]
     Telemetry(TelemetryCommand),

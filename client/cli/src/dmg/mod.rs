@@ -8,6 +8,7 @@ mod health;
 mod init;
 mod members;
 mod network;
+mod nodes;
 mod pool_properties;
 mod properties;
 mod rebuild;
@@ -112,6 +113,7 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         Command::Container(ContainerCommand::SetOwner { pool, container, new }) => {
             owner::set_as_administrator(client, (&pool, &container), &new).await
         }
+        Command::Node(command) => nodes::run(client, command).await,
         Command::User(command) => users::run(client, command).await,
         Command::Pool(PoolCommand::Create { size, ranks, properties, label }) => {
             pool_create(client, size, ranks, pool_properties::redundancy(&properties)?, label).await

@@ -18,6 +18,7 @@ use daos_dsm::{
         members::{MembersExclude, MembersRebuild, MembersReplace, MembersStop},
         module,
         node::{NodeCall, NodeRequest, Reshape},
+        node_keys::{NodeAdd, NodeRevoke},
         pool,
         properties::PropertiesRequest,
         quotas::{BudgetSet, QuotaSet},
@@ -56,7 +57,7 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
     Ok(match ask.procedure {
         POOL_LIST | POOL_LOOKUP | POOL_QUERY | POOL_TIERS | POOL_VPOOLS | POOL_FAULT_DOMAINS
         | STORAGE_QUERY | CACHE_QUERY | MEMBERS | MEMBERS_REMOVED | EVENTS | NOTICES | FINDINGS
-        | USER_LIST | QUOTA_LIST | BUDGET_QUERY | S3_USERS | TOP => false,
+        | USER_LIST | NODE_LIST | QUOTA_LIST | BUDGET_QUERY | S3_USERS | TOP => false,
         POOL_PROPERTIES => ask.body::<PoolPropertiesRequest>()?.change.is_some(),
         SYSTEM_PROPERTIES | ALL_PROPERTIES => ask.body::<PropertiesRequest>()?.change.is_some(),
         SET_REPLICAS => ask.body::<SetReplicas>()?.ranks.is_some(),
@@ -214,6 +215,13 @@ impl<E: Env> Line<'_, E> {
                 self.record.detail("expires", expires);
             }
             management::USER_REVOKE => self.record.detail("user", ask.body::<UserRevoke>()?.uid),
+            management::NODE_ADD => {
+                let NodeAdd { name, limits, expires, .. } = ask.body()?;
+                self.record.detail("node", name);
+                self.record.detail("limits", limits);
+                self.record.detail("expires", expires);
+            }
+            management::NODE_REVOKE => self.record.detail("node", ask.body::<NodeRevoke>()?.name),
             management::S3 => self.s3(ask.body::<(Identity, S3Request)>()?.1),
             _ => self.engines()?,
         }

@@ -13,7 +13,7 @@ use std::{
 
 use daos_dsm::{
     pool_map::{PoolMap, TargetId},
-    rpc::{engine::Successor as Asking, members::Event, users::UserEntry},
+    rpc::{engine::Successor as Asking, members::Event, node_keys::NodeEntry, users::UserEntry},
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_rdb::{
@@ -61,6 +61,8 @@ const ENGINE_FEATURES: &[u8] = b"f ";
 const LOSSES: &[u8] = b"losses ";
 /// The same of users with keys: their numbers follow, highest byte first.
 const USER: &[u8] = b"u ";
+/// A node that was given a key, by its subject.
+const KEYED_NODE: &[u8] = b"keyed node ";
 /// What the keys of events begin with. Their numbers follow, highest byte first.
 const EVENT: &[u8] = b"v ";
 
@@ -557,6 +559,16 @@ impl<E: Env> Register<E> {
         let mut batch = Batch::default();
         batch.put(Table::Main, [USER, &user.uid.to_be_bytes()].concat(), encode(user));
         session.submit(Uuid::nil(), batch)
+    }
+
+    /// Nodes that were given keys, by their subjects.
+    pub fn nodes(&self) -> Result<BTreeMap<u32, NodeEntry>, Refusal> {
+        self.by_rank(KEYED_NODE)
+    }
+
+    /// Notes what there is to know of a node. The session settles it.
+    pub fn note_node(&self, node: &NodeEntry) -> Result<(), Refusal> {
+        self.note_of_rank(KEYED_NODE, node.keys.uid, node)
     }
 
     /// The events that are kept, oldest first.

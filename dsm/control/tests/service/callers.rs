@@ -16,6 +16,7 @@ use daos_dsm::{
         },
         module,
         node::{NodeCall, NodeRequest},
+        node_keys::{NodeAdd, NodeLimits, NodeRevoke},
         properties::PropertiesRequest,
         quotas::{
             BudgetQuery, BudgetSet, QuotaChange, QuotaLimit, QuotaList, QuotaSet, QuotaSubject, SubjectName,
@@ -88,7 +89,7 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
         "members_replace" | "members_remove" => encode(&MembersReplace { identity, rank }),
         "members_rebuild" => encode(&MembersRebuild { identity, wish: Rebuild::Drain(ranks) }),
         "members_stop" => encode(&MembersStop { identity, ranks, force: false }),
-        "events" | "notices" | "findings" | "members_removed" | "s3_users" => {
+        "events" | "notices" | "findings" | "members_removed" | "s3_users" | "node_list" => {
             encode(&EventsRequest { identity, after: None })
         }
         "system_properties" | "all_properties" => encode(&PropertiesRequest { identity, change: None }),
@@ -99,6 +100,11 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
         "user_add" => encode(&UserAdd { identity, uid, expires: 0 }),
         "user_list" => encode(&UserList { identity, after: None }),
         "user_revoke" => encode(&UserRevoke { identity, uid }),
+        "node_add" => {
+            let limits = NodeLimits { uids: (1000, 2000), gids: (1, 2000), root_as: None };
+            encode(&NodeAdd { identity, name: "node".to_owned(), limits, expires: 1 })
+        }
+        "node_revoke" => encode(&NodeRevoke { identity, name: "node".to_owned() }),
         "s3" => encode(&(identity, S3Request::Keys(identity.uid))),
         "quota_set" => {
             let subject = SubjectName::Subject(subject);

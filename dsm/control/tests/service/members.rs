@@ -247,6 +247,41 @@ fn whose_keys_are_revoked_is_known_wherever_somebody_serves() {
     }
 }
 
+/// The leader that revokes a node is lost before the engine that was away hears of it.
+#[test]
+fn an_engine_that_was_away_knows_of_a_revoked_node_before_it_serves() {
+    use daos_dsm::rpc::node_keys::NodeLimits;
+    for seed in seeds_of(0..4) {
+        let system = Engines::new(seed);
+        let (client, away) = (system.sim.add_node(1), system.followers()[0]);
+        let leader =
+            (0..system.engines.len()).find(|rank| !system.followers().contains(rank)).expect("one leads");
+        let (service, engine) = (system.client(&client.env(0)), system.engines[away].clone());
+        let subjects = system.sim.block_on(&client, async move |_| {
+            let add = async |name| {
+                service
+                    .node_add(name, NodeLimits { uids: (1000, 2000), gids: (1, 2000), root_as: None }, 0)
+                    .await
+                    .expect("noted")
+            };
+            let subjects = [add("kept").await, add("revoked").await];
+            assert_eq!(add("kept").await, subjects[0]);
+            engine.kill(Loss::Power);
+            service.node_revoke("revoked").await.expect("revoked");
+            let nodes = service.nodes_with_keys().await.expect("a list");
+            assert_eq!(Vec::from_iter(nodes.iter().map(|node| node.keys.revoked > 0)), [false, true]);
+            subjects
+        });
+        let before = system.up.get();
+        system.engines[leader].kill(Loss::Power);
+        system.engines[away].restart();
+        system.start(away);
+        system.wait_for(before + 1);
+        let known = system.revocations.borrow()[away].clone();
+        assert_eq!(subjects.expect("it ends").map(|subject| known.of(subject).is_some()), [false, true]);
+    }
+}
+
 /// Most copies of the metadata are lost for good, or seem to be. The engine that is left goes on with its own. When the others are back after
 /// all, they agree on nothing of their own any more, and get new copies.
 #[test]

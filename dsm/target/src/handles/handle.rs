@@ -41,7 +41,7 @@ pub struct Handle<E: Env> {
     pub(crate) tenant: Rc<Tenant<E>>,
     /// The lowest held epoch, as far as the target was told.
     pub lhe: Cell<Epoch>,
-    /// The connection over which it was used last, while that is there.
+    /// The connection over which it was used last. That may have ended.
     pub user: Cell<Option<PeerId>>,
     /// What was changed in the pool and may not be on media yet.
     pub(crate) settling: Rc<Settling>,

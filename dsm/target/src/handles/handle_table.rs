@@ -13,7 +13,10 @@ use daos_dsm_base::{
 };
 use daos_types::{Cookie, EpochRange};
 use daos_vos::Error;
-use daos_xstream::{Bug, Clock, Env, PeerId, rpc::Status};
+use daos_xstream::{
+    Bug, Clock, Env,
+    rpc::{Endpoint, Status},
+};
 use uuid::Uuid;
 
 use super::revocations::Revocations;
@@ -53,7 +56,8 @@ impl<E: Env> HandleTable<E> {
 
     /// Whether the connection that has used a handle last is still there.
     pub fn is_in_use(&self, handle: Uuid) -> bool {
-        self.get(handle).is_some_and(|known| known.user.get().is_some())
+        let user = self.get(handle).and_then(|known| known.user.get());
+        user.zip(Endpoint::of(&self.env)).is_some_and(|(peer, endpoint)| endpoint.is_connected(peer))
     }
 
     /// Those of `handles` that the target remembers as revoked.
@@ -69,15 +73,6 @@ impl<E: Env> HandleTable<E> {
 
     pub fn count(&self) -> usize {
         self.known.borrow().len()
-    }
-
-    /// Notes that a connection has ended.
-    pub fn disconnect(&self, peer: PeerId) {
-        for handle in self.known.borrow().values() {
-            if handle.user.get() == Some(peer) {
-                handle.user.set(None);
-            }
-        }
     }
 
     /// For the end of a simulated process.

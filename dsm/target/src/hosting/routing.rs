@@ -20,7 +20,7 @@ use daos_dsm::{
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{
-    Class, Env, PeerId, Spawn,
+    Class, Env, Spawn,
     rpc::{RANK_ANY, Request, Responder, Service, Status},
 };
 use uuid::Uuid;
@@ -86,12 +86,6 @@ impl<E: Env> Service<E> for Router<E> {
 
     fn call(&self, request: Request<'_>, responder: Responder<E>) {
         self.route(request, responder);
-    }
-
-    fn closed(&self, peer: PeerId) {
-        for target in self.host.hosting.guests().iter().chain([&self.host.target]) {
-            target.handles.disconnect(peer);
-        }
     }
 }
 

@@ -7,6 +7,7 @@
 mod caller;
 mod forgery;
 mod inventor;
+mod keys;
 mod memory;
 mod objects;
 mod procedures;
@@ -44,9 +45,10 @@ use super::{
 };
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
-pub const CANARIES: [(&str, Defect, Promise); 3] = [
+pub const CANARIES: [(&str, Defect, Promise); 4] = [
     ("unlisted-open", UNLISTED_OPEN, Promise::NothingLeaks),
     ("unchecked-reader", UNCHECKED_READER, Promise::OthersAreUntouched),
+    ("trusted-agent", keys::TRUSTED_AGENT, Promise::OthersAreUntouched),
     ("endless-wait", ENDLESS_WAIT, Promise::NothingIsLeft),
 ];
 
@@ -263,7 +265,8 @@ fn play(system: &System, known: &Rc<Known>) -> Result<(), Stopped> {
     sim.run_for(Duration::from_secs(1))?;
     let mut before = held_at_rest(system)?;
 
-    let (users, forger, rogue) = (start_users(false), node_of(FORGER), node_of(ROGUE));
+    let (users, forger, rogue) = (start_users(false), node_of(FORGER), sim.add_node(1));
+    keys::log_in(&rogue);
     let has_read = start((system, &forger), known, forgery::live);
     for life in 0..=LIVES {
         wait_for(&[start_rogue(system, &rogue, known, life == 0)])?;

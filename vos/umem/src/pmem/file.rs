@@ -1,10 +1,7 @@
 //! Files on persistent memory, through libpmem.
-//!
-//! The `pmem` crate gives flushing, draining and messages. Its `PersistentMap` keeps nothing of the mapping that it makes
-//! (its buffer is an empty vector, which it hands to `pmem_unmap`), so mapping and unmapping are declared here.
 
 use std::{
-    ffi::{CString, c_char, c_int, c_void},
+    ffi::{CStr, CString, c_int},
     os::unix::ffi::OsStrExt,
     path::Path,
     ptr::NonNull,
@@ -17,30 +14,18 @@ use daos_xstream::MediaError;
 const PMEM_FILE_CREATE: c_int = 1;
 const PMEM_FILE_EXCL: c_int = 2;
 
-// Linked by the crate `pmem`.
-unsafe extern "C" {
-    fn pmem_map_file(
-        path: *const c_char,
-        length: usize,
-        flags: c_int,
-        mode: u32,
-        mapped_length: *mut usize,
-        is_pmem: *mut c_int,
-    ) -> *mut c_void;
-    fn pmem_unmap(address: *mut c_void, length: usize) -> c_int;
-}
-
 /// A mapping, and the lock that keeps other processes out of the file.
 struct Mapping {
     address: NonNull<u8>,
     length: usize,
+    library: &'static daos_pmem::LibPmem,
     _lock: std::fs::File,
 }
 
 impl Drop for Mapping {
     fn drop(&mut self) {
         // SAFETY: this is the mapping that `map` made, and the arena that used it is being dropped with it.
-        unsafe { pmem_unmap(self.address.as_ptr().cast(), self.length) };
+        unsafe { (self.library.unmap)(self.address.as_ptr().cast(), self.length) };
     }
 }
 
@@ -88,15 +73,18 @@ fn lock(file: &std::fs::File) -> Result<(), String> {
 fn map(path: &Path, bytes: u64, flags: c_int) -> Result<(Arena, LibPmem), StoreError> {
     let name = CString::new(path.as_os_str().as_bytes()).map_err(|error| failed(path, &error.to_string()))?;
     let bytes = usize::try_from(bytes).map_err(|error| failed(path, &error.to_string()))?;
+    let library = daos_pmem::LibPmem::load().map_err(|why| failed(path, &why))?;
     let (mut mapped, mut is_pmem) = (0, 0);
     // SAFETY: the path is a C string and the results go to variables of this frame. A new mapping touches nothing in use.
-    let address = unsafe { pmem_map_file(name.as_ptr(), bytes, flags, 0o600, &mut mapped, &mut is_pmem) };
+    let address =
+        unsafe { (library.map_file)(name.as_ptr(), bytes, flags, 0o600, &mut mapped, &mut is_pmem) };
     let Some(address) = NonNull::new(address.cast::<u8>()) else {
-        return Err(failed(path, &pmem::errormsg().unwrap_or_else(|| "libpmem refused".to_owned())));
+        // SAFETY: libpmem returns a C string, which stays until its next error in this thread.
+        return Err(failed(path, &unsafe { CStr::from_ptr((library.errormsg)()) }.to_string_lossy()));
     };
     let unmap = || {
         // SAFETY: the mapping was made above and nothing refers to it.
-        unsafe { pmem_unmap(address.as_ptr().cast(), mapped) };
+        unsafe { (library.unmap)(address.as_ptr().cast(), mapped) };
     };
     let locked = std::fs::File::open(path)
         .map_err(|error| error.to_string())
@@ -115,12 +103,12 @@ fn map(path: &Path, bytes: u64, flags: c_int) -> Result<(Arena, LibPmem), StoreE
             "it is not on persistent memory (for tests, PMEM_IS_PMEM_FORCE=1 pretends)",
         ));
     }
-    let mapping = Mapping { address, length: mapped, _lock: lock };
+    let mapping = Mapping { address, length: mapped, library, _lock: lock };
     // SAFETY: `mapped` bytes from `address` are mapped from a page boundary until `mapping` is dropped. The file
     // initialises them. The lock keeps other users of this library out, and nothing in this process refers to the
     // range.
     let arena = unsafe { Arena::adopt(address, mapped as u64, Box::new(mapping)) };
-    Ok((arena, LibPmem))
+    Ok((arena, LibPmem(library)))
 }
 
 fn failed(path: &Path, reason: &str) -> StoreError {
@@ -128,7 +116,7 @@ fn failed(path: &Path, reason: &str) -> StoreError {
 }
 
 /// Makes stores durable with the processor's instructions, as libpmem chooses them.
-pub(crate) struct LibPmem;
+pub(crate) struct LibPmem(&'static daos_pmem::LibPmem);
 
 impl Persistence for LibPmem {
     fn flush(&mut self, arena: &[u8], offset: u64, length: u64) {
@@ -136,12 +124,12 @@ impl Persistence for LibPmem {
         let first = offset / LINE_BYTES;
         let end = (offset + length).div_ceil(LINE_BYTES);
         let (lines, _) = arena.as_chunks::<{ LINE_BYTES as usize }>();
-        for line in &lines[first as usize..end as usize] {
-            pmem::flush(line);
-        }
+        let bytes = lines[first as usize..end as usize].as_flattened();
+        // SAFETY: the bytes are mapped, and a flush changes none of them.
+        unsafe { (self.0.flush)(bytes.as_ptr(), bytes.len()) };
     }
 
     fn fence(&mut self, _: &[u8]) {
-        pmem::drain();
+        (self.0.drain)();
     }
 }

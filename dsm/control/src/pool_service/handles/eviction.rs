@@ -185,7 +185,10 @@ impl<E: Env> Handles<E> {
         if is_used {
             // Its user has asked nothing of this service yet, only of targets. A former leader knew him.
             let used = Owner { peer: None, verified: false, gone_since: Some(now) };
-            pool.tables.borrow_mut().owners.entry(handle).and_modify(|owner| *owner = used);
+            let tables = &mut *pool.tables.borrow_mut();
+            if tables.owners.contains_key(&handle) {
+                tables.set_owner(handle, used);
+            }
             return;
         }
         tracing::info!(handle = %alias_of(handle), pool = %pool.uuid, "evicting a handle that nobody uses");

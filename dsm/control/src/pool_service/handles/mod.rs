@@ -143,12 +143,7 @@ impl<E: Env> Handles<E> {
     pub fn peer_closed(&self, peer: PeerId) {
         let now = self.env.clock().now();
         for pool in self.pools.served().values() {
-            for owner in pool.tables.borrow_mut().owners.values_mut() {
-                if owner.peer == Some(peer) {
-                    owner.peer = None;
-                    owner.gone_since = Some(now);
-                }
-            }
+            pool.tables.borrow_mut().lose_peer(peer, now);
             // Its requests that wait for an epoch end.
             pool.committed.notify_all();
         }

@@ -118,7 +118,7 @@ impl<E: Env> Pools<E> {
         if responder.is_wanted() {
             let verified = responder.credentials().is_some();
             let owner = Owner { peer: Some(responder.peer()), verified, gone_since: None };
-            pool.tables.borrow_mut().owners.insert(handle, owner);
+            pool.tables.borrow_mut().set_owner(handle, owner);
         }
     }
 

@@ -137,10 +137,30 @@ impl Tables {
         self.removed.contains_key(&handle)
     }
 
+    /// Notes who uses a handle.
+    pub fn set_owner(&mut self, handle: Uuid, owner: Owner) {
+        let before = self.owners.insert(handle, owner).and_then(|before| before.peer);
+        if let Some(peer) = before.filter(|_| before != owner.peer) {
+            self.used_over.remove(&(peer, handle));
+        }
+        self.used_over.extend(owner.peer.map(|peer| (peer, handle)));
+    }
+
+    /// The handles that were used over a connection are unused from `now` on.
+    pub fn lose_peer(&mut self, peer: PeerId, now: Time) {
+        for (_, handle) in self.used_over.extract_if((peer, Uuid::nil())..=(peer, Uuid::max()), |_| true) {
+            let owner = self.owners.get_mut(&handle).expect("only handles with an owner have a connection");
+            (owner.peer, owner.gone_since) = (None, Some(now));
+        }
+    }
+
     /// Forgets who used a handle that is gone. Pools made before the UUIDs of handles were checked may have two of one.
     fn forget_owner(&mut self, handle: Uuid) {
         if !self.handles.contains_key(&handle) && !self.container_of.contains_key(&handle) {
-            self.owners.remove(&handle);
+            let peer = self.owners.remove(&handle).and_then(|owner| owner.peer);
+            if let Some(peer) = peer {
+                self.used_over.remove(&(peer, handle));
+            }
             self.index_handle(handle, false);
         }
     }

@@ -38,7 +38,7 @@ use daos_dsm_base::{
     },
 };
 use daos_dsm_rdb::Rdb;
-use daos_xstream::{Env, Time, rpc::Status, sync::Notify};
+use daos_xstream::{Env, PeerId, Time, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
 use super::{
@@ -151,6 +151,8 @@ pub struct Tables {
     opened_with: BTreeSet<(Uuid, Uuid)>,
     /// Who uses the handles, pool and container handles alike.
     pub owners: BTreeMap<Uuid, Owner>,
+    /// Each of those that has a connection, by that.
+    used_over: BTreeSet<(PeerId, Uuid)>,
     /// More holds than any earlier leader can have told of: he may have left handles at targets.
     holds_before: u64,
     /// Handles that were taken out, as long as that is not settled, with the number of the removal.
@@ -230,6 +232,7 @@ impl Tables {
             container_of: BTreeMap::new(),
             opened_with: BTreeSet::new(),
             owners: BTreeMap::new(),
+            used_over: BTreeSet::new(),
             holds_before: 0,
             removed: BTreeMap::new(),
             removals: 0,

@@ -23,6 +23,7 @@ impl<E: Env> System<E> {
             management::MEMBERS_STOP => {
                 let request: MembersStop = ask.body()?;
                 self.administrator(ask, request.identity)?;
+                self.check_own_key(ask, "stops no engine")?;
                 answer(&self.maintenance.stop_engines(&request, ask.request()).await?)
             }
             management::MEMBERS_EXCLUDE => {

@@ -54,6 +54,12 @@ impl<E: Env> System<E> {
         self.manage_users(ask).await?.ok_or_else(|| Status::NO_SUCH_PROCEDURE.into())
     }
 
+    /// Refuses a caller whose key is from an agent. `limit` says what such a key does not do.
+    fn check_own_key(&self, ask: &Ask<E>, limit: &str) -> Result<(), Refusal> {
+        let text = format!("a key from an agent {limit}; do it on an engine's machine");
+        if ask.responder.is_from_agent() { Err(Refusal::new(Status::NOT_PERMITTED, text)) } else { Ok(()) }
+    }
+
     /// The caller's identity. Refuses all but administrators.
     fn administrator(&self, ask: &Ask<E>, stated: Identity) -> Result<Identity, Refusal> {
         let identity = self.service.leadership.identity(&ask.responder, stated)?;

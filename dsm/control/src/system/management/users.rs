@@ -4,7 +4,9 @@ use daos_dsm::rpc::{
     control::page,
     management,
     members::EventsRequest,
+    node_keys::{NodeAdd, NodeRevoke},
     quotas::{BudgetSet, QuotaList, QuotaSet},
+    s3::S3Request,
     users::{UserAdd, UserList, UserRevoke},
 };
 use daos_dsm_base::refusal::Refusal;
@@ -34,9 +36,27 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.keys.user_revoke(&request, ask.request()).await?)
             }
+            management::NODE_ADD => {
+                let request: NodeAdd = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.keys.node_add(request, ask.request()).await?)
+            }
+            management::NODE_LIST => {
+                let request: EventsRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.keys.nodes(request.after, ask.responder.body_bytes_max())?)
+            }
+            management::NODE_REVOKE => {
+                let request: NodeRevoke = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.keys.node_revoke(&request, ask.request()).await?)
+            }
             management::S3 => {
                 let (identity, request) = ask.body()?;
                 self.administrator(ask, identity)?;
+                if matches!(request, S3Request::AddKey(_)) {
+                    self.check_own_key(ask, "makes no other key")?;
+                }
                 self.service.s3.serve(ask, request).await
             }
             management::S3_USERS => {

@@ -1,4 +1,4 @@
-//! Users who come over the network with keys, and whose keys are revoked.
+//! Users and nodes that come over the network with keys, and whose keys are revoked.
 //!
 //! # Invariants
 //!
@@ -13,10 +13,11 @@ use std::{
 };
 
 use daos_dsm::{
-    access::Revocation,
+    access::{NODE_SUBJECTS, Revocation},
     rpc::{
         control::page,
         engine::REVOCATIONS_AT_ONCE,
+        node_keys::{NODE_NAME_BYTES_MAX, NodeAdd, NodeEntry, NodeRevoke, is_node_name},
         users::{UserAdd, UserEntry, UserList, UserRevoke, Users},
     },
 };
@@ -32,12 +33,15 @@ const CLOCKS_DIFFER_US: u64 = 60_000_000;
 /// How often it is looked whether all engines know of a revocation.
 const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 
-/// The keys of users.
+/// Nodes that can be given keys. Several can share one.
+const NODES_MAX: usize = 16_384;
+
+/// The keys of users and nodes.
 pub struct Keys<E: Env> {
     service: Rc<PoolService<E>>,
     register: Rc<Register<E>>,
     roster: Rc<Roster<E>>,
-    /// Users whose keys are revoked, by the time until when.
+    /// Users and subjects of nodes whose keys are revoked, by the time until when.
     revocations: RefCell<BTreeMap<u64, u32>>,
 }
 
@@ -53,7 +57,9 @@ impl<E: Env> Keys<E> {
 
     /// Loads the revocations, for a new leader.
     pub fn load_revocations(&self) -> Result<(), Refusal> {
-        let users = self.register.users()?.into_values().filter(|user| user.revoked_until_us > 0);
+        let nodes = self.register.nodes()?.into_values().map(|node| node.keys);
+        let users =
+            self.register.users()?.into_values().chain(nodes).filter(|user| user.revoked_until_us > 0);
         let revocations = users.map(|user| (user.revoked_until_us, user.uid)).collect();
         self.learn_revocations(&revocations);
         self.revocations.replace(revocations);
@@ -71,12 +77,68 @@ impl<E: Env> Keys<E> {
     pub async fn user_add(&self, request: &UserAdd, number: u64) -> Result<(), Refusal> {
         let Some(session) = &self.service.leadership.session else { return Ok(()) };
         let known = self.register.users()?.remove(&request.uid).unwrap_or_default();
-        let now = self.service.env.clock().wall().0 / 1_000_000_000;
-        // Lists tell by the order of both times whether a user has a key.
-        let given = if now < known.revoked { known.revoked + 1 } else { now };
-        let user = UserEntry { uid: request.uid, given, expires: request.expires, ..known };
+        let user = self.given(UserEntry { uid: request.uid, expires: request.expires, ..known });
         self.service.admission.change_system_once(number, || self.register.note_user(&user))?;
         session.settled().await
+    }
+
+    /// The same entry with a key that is given now.
+    fn given(&self, known: UserEntry) -> UserEntry {
+        let now = self.service.env.clock().wall().0 / 1_000_000_000;
+        // Lists tell by the order of both times whether a user has a key.
+        let given = if now <= known.revoked { known.revoked + 1 } else { now };
+        UserEntry { given, ..known }
+    }
+
+    /// Notes that a node is given a key. Returns its subject.
+    pub async fn node_add(&self, request: NodeAdd, number: u64) -> Result<u32, Refusal> {
+        let NodeAdd { name, limits, expires, .. } = request;
+        let invalid = |text: &str| Err(Refusal::new(Status::INVALID, text));
+        if !is_node_name(&name) {
+            return invalid(&format!(
+                "a node's name has 1 to {NODE_NAME_BYTES_MAX} letters, digits and any of -_."
+            ));
+        }
+        let Some(session) = &self.service.leadership.session else {
+            return match expires {
+                0 => invalid("this engine is alone, and cannot revoke a key; let it expire with --days"),
+                _ => Ok(NODE_SUBJECTS.start),
+            };
+        };
+        if !self.service.leadership.has_feature_level(3)? {
+            return invalid("some engines are too old for the keys of nodes; upgrade all of them");
+        }
+        let nodes = self.register.nodes()?;
+        let known = match nodes.values().find(|node| node.name == name) {
+            Some(node) => node.keys,
+            None if nodes.len() >= NODES_MAX => {
+                return invalid(&format!("{NODES_MAX} nodes have had keys; let further ones share a name"));
+            }
+            None => UserEntry { uid: NODE_SUBJECTS.start + 1 + nodes.len() as u32, ..UserEntry::default() },
+        };
+        let node = NodeEntry { name, limits, keys: self.given(UserEntry { expires, ..known }) };
+        self.service.admission.change_system_once(number, || self.register.note_node(&node))?;
+        session.settled().await.map(|()| known.uid)
+    }
+
+    /// The nodes that were given keys, behind the subject `after`, and whether there are more.
+    pub fn nodes(&self, after: Option<u64>, bytes_max: usize) -> Result<(Vec<NodeEntry>, bool), Refusal> {
+        self.keys_of()?;
+        let nodes = self.register.nodes()?.into_values();
+        Ok(page(nodes.filter(|node| Some(node.keys.uid.into()) > after), bytes_max))
+    }
+
+    /// Has no engine admit what a node's keys vouch for. Returns when that is so.
+    pub async fn node_revoke(&self, request: &NodeRevoke, number: u64) -> Result<(), Refusal> {
+        self.keys_of()?;
+        let Some(node) = self.register.nodes()?.into_values().find(|node| node.name == request.name) else {
+            return Err(Refusal::new(
+                Status::NOT_FOUND,
+                "no node of that name was given a key; dmg node list shows them",
+            ));
+        };
+        self.revoke(node.keys, number, |keys| self.register.note_node(&NodeEntry { keys, ..node.clone() }))
+            .await
     }
 
     /// The users who were given keys.
@@ -90,15 +152,33 @@ impl<E: Env> Keys<E> {
 
     /// Has no engine let a user in any more with the keys that he has. Returns when that is so.
     pub async fn user_revoke(&self, request: &UserRevoke, number: u64) -> Result<(), Refusal> {
+        if NODE_SUBJECTS.contains(&request.uid) {
+            return Err(Refusal::new(Status::INVALID, "that ID stands for a node; use dmg node revoke"));
+        }
+        let known = self.register.users()?.remove(&request.uid).unwrap_or_default();
+        let note = |user| {
+            self.service.s3.remove_keys(request.uid, None)?;
+            self.register.note_user(&user)
+        };
+        self.revoke(UserEntry { uid: request.uid, ..known }, number, note).await
+    }
+
+    /// Revokes the keys of `holder`, whose new entry `note` stores.
+    async fn revoke(
+        &self,
+        holder: UserEntry,
+        number: u64,
+        note: impl FnOnce(UserEntry) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
         let session = self.keys_of()?;
         let until_us = match self.service.admission.system_outcome(number)? {
             // Keys that the user has got since then stay good.
             Some(until_us) => until_us,
-            None => self.note_revocation(request)?,
+            None => self.note_revocation(holder, note)?,
         };
         self.service.admission.log_system_request(number, until_us)?;
         session.settled().await?;
-        self.learn_revocations(&BTreeMap::from([(until_us, request.uid)]));
+        self.learn_revocations(&BTreeMap::from([(until_us, holder.uid)]));
         let clock = self.service.env.clock();
         let ranks = self.register.engines()?;
         // An engine that does not answer serves nobody when its lease has ended.
@@ -113,16 +193,17 @@ impl<E: Env> Keys<E> {
         session.settled().await
     }
 
-    /// Revokes the keys of a user. Returns the time of the revocation. The session settles it.
-    fn note_revocation(&self, request: &UserRevoke) -> Result<u64, Refusal> {
-        self.service.s3.remove_keys(request.uid, None)?;
-        let mut users = self.register.users()?;
+    /// Returns the time of the revocation. The session settles it.
+    fn note_revocation(
+        &self,
+        known: UserEntry,
+        note: impl FnOnce(UserEntry) -> Result<(), Refusal>,
+    ) -> Result<u64, Refusal> {
         let wall_us = self.service.env.clock().wall().0 / 1000;
         // Also later than those that a former leader has told to some, and that were never agreed on.
         let told = self.roster.engines.borrow().values().map(|member| member.revoked_us).max().unwrap_or(0);
-        let known = self.revocations.borrow().last_key_value().map_or(0, |(until_us, _)| *until_us);
-        let newest = told.max(known);
-        let known = users.remove(&request.uid).unwrap_or_default();
+        let newest =
+            told.max(self.revocations.borrow().last_key_value().map_or(0, |(until_us, _)| *until_us));
         // The serial number of a key is a time, perhaps of before a jump.
         let before_jumps_ms = self
             .service
@@ -140,15 +221,15 @@ impl<E: Env> Keys<E> {
         };
         let until_us = reach_us.max(newest + 1);
         let (revoked, revoked_until_us) = (known.given.max(wall_us / 1_000_000), until_us);
-        self.register.note_user(&UserEntry { uid: request.uid, revoked, revoked_until_us, ..known })?;
+        note(UserEntry { revoked, revoked_until_us, ..known })?;
         {
             let revocations = &mut self.revocations.borrow_mut();
             debug_assert!(
                 revocations.keys().all(|earlier| *earlier < until_us),
                 "the times of revocations grow"
             );
-            revocations.retain(|_, uid| *uid != request.uid);
-            revocations.insert(until_us, request.uid);
+            revocations.retain(|_, uid| *uid != known.uid);
+            revocations.insert(until_us, known.uid);
         }
         Ok(until_us)
     }
