@@ -2,7 +2,7 @@
 # Packages for Debian 12: scripts/package.sh FOLDER
 #
 #   daos-server   the engine with its units, and ddb
-#   daos-client   daos, dmg, dfuse with its unit and its helper for autofs, and the library of C programs
+#   daos-client   daos, dmg, dfuse, the agent, their units, helpers for autofs and Slurm, and the library of C programs
 #   daos-s3       the S3 gateway with its unit
 #   daos-dev      headers, and the names by which compilers find the library
 #
@@ -114,22 +114,24 @@ fi
 if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 SCRIPT
 chmod 755 "$server"/DEBIAN/p*
-# The engine loads the network when it needs it.
-pack daos-server "libfabric1, passwd, daos-client (= $version)" "DAOS storage engine
+# The engine loads the network and libpmem when it needs them.
+pack daos-server "libfabric1, libpmem1, passwd, daos-client (= $version)" "DAOS storage engine
  It serves pools, containers, objects and files from this machine's memory and disks."
 
 programs daos-client daos dmg dfuse
-document daos-client docs/files.md docs/homes.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md
+document daos-client docs/files.md docs/jobs.md docs/bandwidth.md docs/homes.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md
 install -D -m 644 "$built/libdaos_capi.so" "$folder/daos-client/$libraries/libdaos.so.2"
 strip --strip-debug "$folder/daos-client/$libraries/libdaos.so.2"
 install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service engine/package/daos-mirror@.service \
-    engine/package/daos-account@.service
+    engine/package/daos-account@.service engine/package/daos-agent.{socket,service}
+install -D -m 755 -t "$folder/daos-client/usr/libexec/daos/slurm" engine/package/slurm/{prolog,epilog,task-prolog}
+install -m 644 -t "$folder/daos-client/usr/libexec/daos/slurm" engine/package/slurm/common.sh
 install -D -m 755 -t "$folder/daos-client/sbin" engine/package/mount.daos
 install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
-    systemctl stop 'dfuse@*' 'daos-mirror@*' 'daos-account@*' || true
+    systemctl stop 'dfuse@*' 'daos-mirror@*' 'daos-account@*' daos-agent.socket daos-agent.service || true
 fi
 SCRIPT
 install -m 755 /dev/stdin "$folder/daos-client/DEBIAN/postrm" <<'SCRIPT'
@@ -137,7 +139,7 @@ install -m 755 /dev/stdin "$folder/daos-client/DEBIAN/postrm" <<'SCRIPT'
 set -e
 if [ "$1" = purge ]; then
     rm -f /etc/systemd/system/*.wants/dfuse@*.service /etc/systemd/system/*.wants/daos-mirror@*.service \
-        /etc/systemd/system/*.wants/daos-account@*.service
+        /etc/systemd/system/*.wants/daos-account@*.service /etc/systemd/system/*.wants/daos-agent.socket
 fi
 SCRIPT
 pack daos-client "libfabric1, fuse3" "programs and library for DAOS storage
