@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""A job's clients connect to one target, all at once, twice. Beside them another user makes calls. Run it as root.
+"""A job's clients connect to one target, all at once. They compute until they are disconnected, and then connect again.
 
+Beside them another user makes calls. Run it as root.
 It prints how long each storm takes, and what an idle connection costs the engine. It fails if any call fails or an engine loses its lease.
 Three engines and all clients share this machine, in a network namespace of their own. 10,000 clients need 20,000 open files.
 """
@@ -16,13 +17,14 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from unittest import mock
 
 import builds
 from rigs import process_seconds
 
 # isort: split
 # rigs has put tests/ on the path.
-from cluster import Cluster
+from cluster import Cluster, wait_until
 from nodes import ComputeNode
 
 JOB, OTHER = 41001, 41002
@@ -37,11 +39,11 @@ def kib(path: str, field: str) -> int:
     return int(found[1])
 
 
-def storm(processes: Sequence[subprocess.Popen[str]], word: str, node: ComputeNode) -> dict[str, float]:
+def storm(processes: Sequence[subprocess.Popen[str]], node: ComputeNode) -> dict[str, float]:
     """Returns its time, and that of the other user's longest command."""
     begun, longest = time.monotonic(), 0.0
     for process in processes:
-        print(word, file=process.stdin, flush=True)
+        print("call", file=process.stdin, flush=True)
     for process in processes:
         assert process.stdout
         os.set_blocking(process.stdout.fileno(), False)
@@ -53,20 +55,21 @@ def storm(processes: Sequence[subprocess.Popen[str]], word: str, node: ComputeNo
     return {"seconds": time.monotonic() - begun, "longest command of another user, s": longest}
 
 
-def measure(stack: ExitStack, programs: Path, clients: int) -> dict[str, object]:
+def measure(stack: ExitStack, programs: Path, clients: int, libfabric: Path | None) -> dict[str, object]:
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
     folder.chmod(0o755)
     cluster = Cluster(folder / "engines", programs)
     stack.callback(cluster.stop)
-    cluster.start(3, copies=1)
+    with mock.patch.dict(os.environ, {"LD_PRELOAD": str(libfabric.resolve(strict=True))} if libfabric else {}):
+        cluster.start(3, copies=1)
     cluster.run("dmg", "pool", "create", "--size", "256MiB", "tank")
     cluster.wait_for_copies("tank")
     leader, events = cluster.json("dmg", "system", "leader-query")["leader"], cluster.json("dmg", "system", "events")
     engine = int(cluster.run("pgrep", "--full", f"^daos_engine .*{cluster.folder}/{leader}\\b").stdout)
     node = stack.enter_context(ComputeNode(cluster, "node").running())
-    # The job calls the leader first, so each client has one connection.
+    # The job knows only the leader, so each client has one connection.
     listed = json.loads(node.agent_file.read_text())
-    listed["ranks"].sort(key=lambda rank: rank["rank"] != leader)
+    listed["ranks"] = [rank for rank in listed["ranks"] if rank["rank"] == leader]
     node.agent_file.write_text(json.dumps(listed))
     (node.folder / "storm").write_bytes((programs / "storm").read_bytes())
     (node.folder / "storm").chmod(0o755)
@@ -81,21 +84,30 @@ def measure(stack: ExitStack, programs: Path, clients: int) -> dict[str, object]
         processes.append(process)
     assert all(process.stdout and process.stdout.readline() == "ready\n" for process in processes), "the clients do not fit"
     resident, kernel = kib(f"/proc/{engine}/status", "VmRSS"), kib("/proc/meminfo", "Slab")
-    figures: dict[str, object] = {"clients": clients, "first storm": storm(processes, "call", node)}
+    descriptors = len(os.listdir(f"/proc/{engine}/fd"))
+    figures: dict[str, object] = {"clients": clients, "first storm": storm(processes, node)}
     used = process_seconds(engine)
     time.sleep(IDLE_SECONDS)
     figures["idle load of the engine, cores"] = (process_seconds(engine) - used) / IDLE_SECONDS
     figures["connections of the engine"] = cluster.run("ss", "-Htnp", "state", "established").stdout.count(f"pid={engine},")
     figures["resident KiB for each"] = (kib(f"/proc/{engine}/status", "VmRSS") - resident) / clients
     figures["KiB of the kernel for each end"] = (kib("/proc/meminfo", "Slab") - kernel) / clients / 2
-    figures["second storm"] = storm(processes, "again", node)
+    for process in processes:
+        print("compute", file=process.stdin, flush=True)
+    wait_until("the engine has disconnected them", lambda: len(os.listdir(f"/proc/{engine}/fd")) < descriptors + clients // 100)
+    figures["second storm"] = storm(processes, node)
     assert cluster.json("dmg", "system", "events") == events, cluster.run("dmg", "system", "events").stdout
+    for process in processes:
+        process.kill()
+    time.sleep(IDLE_SECONDS / 2)
+    figures["events after the kill of all clients"] = cluster.json("dmg", "system", "events") != events
     return figures
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--clients", type=int, default=10_000, help="default: 10000")
+    parser.add_argument("--libfabric", type=Path, metavar="FILE", help="another libfabric.so.1 for the engines")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if not options.inside:
@@ -104,7 +116,7 @@ def main() -> None:
             "unshare", ["unshare", "--net", "sh", "-ec", OWN_NETWORK, "sh", sys.executable, *sys.argv, "--inside", programs]
         )
     with ExitStack() as stack:
-        print(json.dumps(measure(stack, options.inside, options.clients), indent=2))
+        print(json.dumps(measure(stack, options.inside, options.clients, options.libfabric), indent=2))
 
 
 if __name__ == "__main__":

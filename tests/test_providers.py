@@ -2,8 +2,10 @@
 
 import json
 import os
+import subprocess
 
 import pytest
+from cluster import programs
 from siblings import siblings_in
 from trees import contents, make_tree
 
@@ -45,3 +47,9 @@ def test_a_tree_goes_to_two_engines_and_back(folder, provider):
         node.run("daos", "filesystem", "copy", "--src", "daos://tank/box/tree", "--dst", folder / "back", **remote)
         assert contents(folder / "back") == contents(folder / "tree")
         node.wait_for_all()
+
+
+def test_libfabric_finds_the_engines_own_epoll_wait():
+    """It bounds the time of a poll. A linker that hides it would leave the engine working, until thousands connect at once."""
+    symbols = subprocess.check_output(["nm", "--dynamic", "--defined-only", programs() / "daos_engine"], text=True)
+    assert "epoll_wait" in symbols.split()

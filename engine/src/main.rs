@@ -24,6 +24,8 @@ use daos_xstream::telemetry::{Counter, Registry};
 use daos_xstream_uring::Shutdown;
 use tracing_subscriber::EnvFilter;
 
+daos_xstream_ofi::bound_turns_of_libfabric!();
+
 fn main() -> ExitCode {
     match start() {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,7 +1,7 @@
 //! Many clients in one process, for `bench/storm.py`: `storm CLIENTS`. Each has its own endpoint, and its key as any client has.
 //!
-//! Each line of its input makes all of them list the pools at once; after `again` they end their connections first. It prints a line
-//! when it is ready, and when all calls are answered. Between those they are idle, and keep their connections alive as waiting clients do.
+//! The line `call` in its input makes all of them list the pools at once. It prints a line when it is ready, and when all calls are
+//! answered. Then they keep their connections alive, as idle mounts do. After the line `compute` they do nothing, as busy ranks do.
 #![forbid(unsafe_code)]
 #![expect(clippy::disallowed_methods, reason = "a benchmark lives in the real world")]
 
@@ -29,16 +29,12 @@ fn wake(client: &Client) {
     while client.env().progress() > 0 {}
 }
 
-fn call_all(clients: &[Client], system: &System, is_again: bool) -> anyhow::Result<()> {
-    let (addresses, failure) = (Rc::new(system.service_addresses()), Rc::new(RefCell::new(None)));
+fn call_all(clients: &[Client]) -> anyhow::Result<()> {
+    let failure = Rc::new(RefCell::new(None));
     let begin = |client: &Client| {
         let is_done = Rc::new(Cell::new(false));
-        let (own, addresses, failure, done) =
-            (client.clone(), addresses.clone(), failure.clone(), is_done.clone());
+        let (own, failure, done) = (client.clone(), failure.clone(), is_done.clone());
         client.env().scheduler().spawn(Class::Foreground, "call", async move {
-            if is_again {
-                own.caller().hang_up(&addresses);
-            }
             if let Err(error) = own.pool_list().await {
                 failure.replace(Some(error));
             }
@@ -69,13 +65,23 @@ fn main() -> anyhow::Result<()> {
     let clients = (0..count).map(|_| Client::connect_to(&system, FabricChoice::Network));
     let (clients, (sender, lines)) = (clients.collect::<Result<Vec<_>, _>>()?, channel());
     thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    // A client's first connection touches fresh memory, which the ranks of a job do on as many cores.
+    for client in &clients {
+        client.block_on(client.pool_list())?;
+        client.caller().hang_up(&system.service_addresses());
+        wake(client);
+    }
     println!("ready");
+    let mut computes = false;
     loop {
         match lines.recv_timeout(IDLE_PAUSE) {
-            Ok(line) => {
-                call_all(&clients, &system, line == "again")?;
+            Ok(line) if line == "compute" => computes = true,
+            Ok(_) => {
+                computes = false;
+                call_all(&clients)?;
                 println!("done");
             }
+            Err(RecvTimeoutError::Timeout) if computes => {}
             Err(RecvTimeoutError::Timeout) => clients.iter().for_each(wake),
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }

@@ -90,6 +90,7 @@ pub(crate) struct Leaving {
 /// What changes.
 pub(crate) struct State {
     pub(crate) peers: Peers,
+    pub(crate) lobby: crate::lobby::Lobby,
     pub(crate) transfers: Transfers,
     /// Transfers for which libfabric had no room.
     pub(crate) queued: VecDeque<TransferId>,
@@ -207,6 +208,7 @@ impl Inner {
                 unposted: (0..receive_pieces).collect(),
                 scratch,
                 owing: VecDeque::new(),
+                lobby: Default::default(),
                 closed: VecDeque::new(),
                 fenced: Vec::new(),
                 kept: Kept::default(),

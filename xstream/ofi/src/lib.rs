@@ -27,6 +27,7 @@ mod fabric;
 mod forks;
 mod inner;
 mod kept;
+mod lobby;
 mod neighbours;
 mod peers;
 pub mod pingpong;
@@ -37,6 +38,8 @@ mod silence;
 mod timers;
 mod transfers;
 mod transmit;
+#[doc(hidden)]
+pub mod turns;
 mod wire;
 mod write_order;
 

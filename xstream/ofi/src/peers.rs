@@ -87,6 +87,12 @@ pub(crate) struct Peer {
     pub(crate) transfers: u32,
     /// Serial number of the last ping.
     pub(crate) pings: u64,
+    /// Introductions that have left for it.
+    pub(crate) hellos: u32,
+    /// It was sent data since the timers have looked at it.
+    pub(crate) has_new_data: bool,
+    /// Until then an answer to that data may be awaited.
+    pub(crate) busy_until: Time,
     /// When to ask again whether it lives.
     pub(crate) ask_again: Time,
     /// When it may be asked again whether it is still the same process.
@@ -283,6 +289,9 @@ impl Peers {
             injected: 0,
             transfers: 0,
             pings: 0,
+            hellos: 0,
+            has_new_data: false,
+            busy_until: now,
             ask_again: now,
             greet_again: now,
             waiting: Vec::new(),

@@ -1,27 +1,46 @@
 //! The way in: completions, messages, introductions.
 
+use std::net::IpAddr;
+
 use daos_xstream::{PeerId, Sink, Time};
 
 use crate::{
-    address,
+    Place, address,
     inner::{Inner, Operation, State},
-    peers::{Newcomer, Owed, PEERS_LIMIT, Stage},
+    peers::{Newcomer, Owed, PEERS_LIMIT, Peers, Stage},
     raw::{BATCH, Completion, Completions},
+    turns,
     wire::{self, Message, Stranger},
 };
 
 /// Callers of one host at most that are not admitted yet. A quarter of `peers_max` is the limit if that is less.
 const NEWCOMERS_PER_HOST_MAX: usize = 128;
 
+/// Up to 1.17, each read of libfabric's queue walks all TCP connections. So with this many peers, a poll does more for each read.
+pub(crate) const CROWD: usize = 256;
+pub(crate) const CROWDED_BATCH: usize = 128;
+
 impl Inner {
     /// Moves the endpoint forward; see [`daos_xstream::Fabric::poll`].
     pub(crate) fn poll(&self, limit: usize, sink: &mut impl Sink) -> usize {
-        let mut happened = self.before_poll(sink);
-        let mut found = [Completion { context: 0, length: 0 }; BATCH];
+        if matches!(self.config.place, Place::Server(_)) {
+            turns::begin();
+        }
+        let happened = self.before_poll(sink);
+        let is_crowded = self.state.borrow().peers.count() >= CROWD;
+        happened
+            + match is_crowded {
+                true => self.read(limit, &mut [Completion { context: 0, length: 0 }; CROWDED_BATCH], sink),
+                false => self.read(limit, &mut [Completion { context: 0, length: 0 }; BATCH], sink),
+            }
+    }
+
+    fn read(&self, limit: usize, found: &mut [Completion], sink: &mut impl Sink) -> usize {
+        let mut happened = 0;
         let mut messages = 0;
         while messages < limit {
-            let room = (limit - messages).min(BATCH);
-            let count = match self.port.completions(room, &mut found) {
+            let room = (limit - messages).min(found.len());
+            let count = match self.port.completions(room, found) {
                 Completions::None => break,
                 Completions::Failed { context, error } => {
                     self.failed(context, error);
@@ -165,6 +184,9 @@ impl Inner {
             return;
         }
         let now = state.now;
+        let socket = address::from_bytes(stranger.name).filter(|_| self.config.uses_sockets());
+        let host = socket.map(|socket| socket.ip());
+        state.lobby.leave(host, stranger.name);
         let owner = state.peers.by_name(stranger.name);
         // Who shows the owner's token is the owner. The token of a rival, whom anybody can make, would tell him that we have restarted.
         let is_sender =
@@ -179,15 +201,9 @@ impl Inner {
                 return;
             }
         }
-        let socket = address::from_bytes(stranger.name).filter(|_| self.config.uses_sockets());
-        let host = socket.map(|socket| socket.ip());
-        let per_host_max = NEWCOMERS_PER_HOST_MAX.min(self.config.peers_max.div_ceil(4));
-        if state.peers.count() + state.leaving.len() >= self.config.peers_max.min(PEERS_LIMIT)
-            || state.peers.strangers() >= self.config.strangers_max
-            || host.is_some_and(|host| state.peers.newcomers_of(host) >= per_host_max)
-        {
+        if !self.has_place(state) || !self.has_place_for(&state.peers, host) {
             state.counters.peers_refused += 1;
-            return;
+            return state.lobby.enter(host, stranger.name, stranger.reply_token, now);
         }
         if !self.has_route(stranger.name) {
             state.counters.garbage_received += 1;
@@ -205,6 +221,29 @@ impl Inner {
             peer.send_token = stranger.reply_token;
         }
         self.owe(state, id, Owed::Welcome);
+    }
+
+    fn has_place(&self, state: &State) -> bool {
+        state.peers.count() + state.leaving.len() < self.config.peers_max.min(PEERS_LIMIT)
+            && state.peers.strangers() < self.config.strangers_max
+    }
+
+    fn has_place_for(&self, peers: &Peers, host: Option<IpAddr>) -> bool {
+        let per_host_max = NEWCOMERS_PER_HOST_MAX.min(self.config.peers_max.div_ceil(4));
+        host.is_none_or(|host| peers.newcomers_of(host) < per_host_max)
+    }
+
+    /// Gives free places to callers that wait in the lobby.
+    #[cold]
+    pub(crate) fn call_next(&self, state: &mut State) {
+        for _ in 0..CROWDED_BATCH {
+            if !self.has_place(state) {
+                return;
+            }
+            let next = state.lobby.next(state.now, |host| self.has_place_for(&state.peers, host));
+            let Some((name, reply_token)) = next else { return };
+            self.hello(state, &Stranger { reply_token, name: &name });
+        }
     }
 
     /// Whether a stranger's claim can be the address of an endpoint like this one.

@@ -5,8 +5,9 @@ use std::time::Duration;
 use daos_xstream::{Sink, Time};
 
 use crate::{
+    Place,
     inner::{Inner, State},
-    peers::{Owed, Stage},
+    peers::{Owed, Peer, Stage},
     transfers::Phase,
 };
 
@@ -17,8 +18,14 @@ const TICK: Duration = Duration::from_millis(50);
 /// So many are looked at, unless a walk over all would then take longer than `WALK_MAX`.
 const PEERS_PER_TICK: usize = 512;
 const WALK_MAX: Duration = Duration::from_secs(2);
+/// How long one tick closes connections. Up to libfabric 1.17, each close walks all the others.
+const CLOSING_MAX: Duration = Duration::from_millis(10);
 /// Time between repeated introductions.
 const HELLO_AGAIN: Duration = Duration::from_millis(500);
+/// The same after two have arrived. Thousands of callers in a lobby would otherwise keep their server busy.
+pub(crate) const HELLO_IN_LOBBY: Duration = Duration::from_secs(2);
+/// A client waits so many times longer for a server that has accepted its connection.
+const LOBBY_PATIENCE: u32 = 3;
 /// How soon to look again when libfabric has no room, or no connection yet.
 const RETRY: Duration = Duration::from_millis(1);
 
@@ -33,6 +40,9 @@ impl Inner {
         }
         if !state.held_pongs.is_empty() {
             self.release_pongs(state);
+        }
+        if !state.lobby.is_empty() {
+            self.call_next(state);
         }
         if !state.owing.is_empty() {
             self.pay(state);
@@ -63,6 +73,19 @@ impl Inner {
         if passed >= TICK {
             state.ticked = state.now;
             self.tick(state, passed);
+        }
+    }
+
+    /// An introduction has left. With `ofi_rxm` that means that the server lives, and has taken the connection. To call it again would
+    /// only add to its work.
+    pub(crate) fn note_hello(&self, peer: &mut Peer, now: Time) {
+        let is_accepted =
+            matches!(self.config.place, Place::ClientOf(_)) && self.config.provider.ends_with(";ofi_rxm");
+        let (true, Stage::Introducing { deadline, hello }) = (is_accepted, &mut peer.stage) else { return };
+        peer.hellos += 1;
+        match peer.hellos {
+            1 => *deadline = (*deadline).max(now + self.config.connect_timeout * LOBBY_PATIENCE),
+            _ => *hello = Some(now + HELLO_IN_LOBBY),
         }
     }
 
@@ -116,16 +139,15 @@ impl Inner {
                 Stage::Established => {
                     peer.heard = now.min(peer.heard + absent);
                     peer.stalled = peer.stalled.map(|since| now.min(since + absent));
+                    let patience = self.silence_before_ping(peer, now);
                     let idle = now.since(peer.heard);
                     let stalled = peer.stalled.map_or(Duration::ZERO, |since| now.since(since));
                     // A connection over which nothing is sent counts as a stranger's, so busy peers are pinged, too.
                     let is_ping_due =
                         ends_silent_connections && now >= peer.ask_again + config.keep_alive_idle;
-                    if idle >= config.keep_alive_idle + config.keep_alive_timeout
-                        || stalled >= config.stall_timeout
-                    {
+                    if idle >= patience + config.keep_alive_timeout || stalled >= config.stall_timeout {
                         lost.push(peer.id);
-                    } else if (idle >= config.keep_alive_idle && now >= peer.ask_again)
+                    } else if (idle >= patience && now >= peer.ask_again)
                         || peer.stalled.is_some()
                         || is_ping_due
                     {
@@ -138,6 +160,10 @@ impl Inner {
         for id in lost {
             tracing::debug!(peer = id.0, "a peer does not answer");
             self.close_peer(state, id, true, true);
+            // The next walk finds the others again.
+            if (self.clock)().since(now) >= CLOSING_MAX {
+                break;
+            }
         }
         for id in callers {
             self.owe(state, id, Owed::Hello);
@@ -147,6 +173,23 @@ impl Inner {
         }
         self.expire_transfers(state);
         self.release_unreachable(state);
+    }
+
+    /// How long a peer may be silent before it is pinged. A client that has sent it nothing for a while waits twice as long: thousands
+    /// of idle clients would keep a target busy.
+    fn silence_before_ping(&self, peer: &mut Peer, now: Time) -> Duration {
+        let usual = self.config.keep_alive_idle;
+        if !matches!(self.config.place, Place::ClientOf(_)) {
+            return usual;
+        }
+        if std::mem::take(&mut peer.has_new_data) {
+            if now >= peer.busy_until {
+                // It was not asked during the further time.
+                peer.heard = peer.heard + now.since(peer.heard).saturating_sub(usual).min(usual);
+            }
+            peer.busy_until = now + 2 * usual;
+        }
+        if now < peer.busy_until { usual } else { 2 * usual }
     }
 
     fn expire_transfers(&self, state: &mut State) {

@@ -7,6 +7,7 @@ use crate::{
     inner::{Inner, Operation, State},
     peers::{Owed, Stage},
     raw::AGAIN,
+    receive::{CROWD, CROWDED_BATCH},
     transfers::{Direction, Phase, Transfer, TransferId},
     wire::{self, Control, HEADER_BYTES, Kind},
 };
@@ -36,6 +37,7 @@ impl Inner {
         }
         let state = &mut *self.state.borrow_mut();
         let Some(peer) = state.peers.get_mut(id) else { return Err(FabricError::PeerGone) };
+        peer.has_new_data = true;
         let mut header = [0; HEADER_BYTES];
         wire::put_header(&mut header, Kind::Data, peer.send_token, length);
         match self.put(state, id, &[&header], parts) {
@@ -148,7 +150,8 @@ impl Inner {
 
     /// Tries to send control messages that are owed.
     pub(crate) fn pay(&self, state: &mut State) {
-        for _ in 0..CONTROLS_PER_POLL.min(state.owing.len()) {
+        let most = if state.peers.count() >= CROWD { CROWDED_BATCH } else { CONTROLS_PER_POLL };
+        for _ in 0..most.min(state.owing.len()) {
             let Some(id) = state.owing.pop_front() else { return };
             let Some(peer) = state.peers.get_mut(id) else { continue };
             peer.in_line = false;
@@ -169,7 +172,9 @@ impl Inner {
             match self.put(state, id, &[control.as_bytes()], &[]) {
                 Ok(()) => {
                     let Some(peer) = state.peers.get_mut(id) else { continue };
-                    peer.owed.remove(0);
+                    if peer.owed.remove(0) == Owed::Hello {
+                        self.note_hello(peer, state.now);
+                    }
                     if !peer.owed.is_empty() {
                         Self::line_up(state, id);
                     }

@@ -351,15 +351,15 @@ impl Port {
     }
 
     /// Moves libfabric forward and takes what has completed, at most `limit` entries.
-    pub(crate) fn completions(&self, limit: usize, found: &mut [Completion; BATCH]) -> Completions {
-        let mut entries = [const { MaybeUninit::<fi::fi_cq_msg_entry>::uninit() }; BATCH];
+    pub(crate) fn completions(&self, limit: usize, found: &mut [Completion]) -> Completions {
+        let mut entries = [const { MaybeUninit::<fi::fi_cq_msg_entry>::uninit() }; 8 * BATCH];
+        let limit = limit.min(found.len()).min(entries.len());
         // The tcp provider looks at `errno` where a connection ends before it has said anything. Nobody has set `errno`
         // then. With an EAGAIN left from earlier it never closes the descriptor. (By its source; not seen to happen.)
         // SAFETY: the location is this thread's own.
         unsafe { *libc::__errno_location() = 0 };
         // SAFETY: the queue is open with the format whose entries these are, and has room for the number asked for.
-        let read =
-            unsafe { fi::fi_cq_read(self.queue.as_ptr(), entries.as_mut_ptr().cast(), limit.min(BATCH)) };
+        let read = unsafe { fi::fi_cq_read(self.queue.as_ptr(), entries.as_mut_ptr().cast(), limit) };
         if read > 0 {
             let count = read as usize;
             for (entry, place) in entries.iter().zip(found.iter_mut()).take(count) {
