@@ -502,6 +502,13 @@ impl<E: Env> Clone for Pool<E> {
     }
 }
 
+impl<E: Env> Container<E> {
+    /// The pool handle with which it was opened.
+    pub fn pool(&self) -> Pool<E> {
+        Pool { client: self.client().clone(), handle: self.handle().pool().clone() }
+    }
+}
+
 impl<E: Env> Pool<E> {
     /// The handle, for what has no call here.
     pub fn handle(&self) -> &PoolHandle<E> {

@@ -22,6 +22,7 @@ use crate::{
 mod contents;
 mod file_bytes;
 pub(crate) mod gaps;
+pub(crate) mod image;
 mod reading;
 pub(crate) mod stored_bytes;
 mod writing;
@@ -147,27 +148,8 @@ impl<T: Store> File<T> {
         if let Some(open) = open.filter(|open| open.object == inode.object) {
             return Ok(Self(open));
         }
-        let open = Rc::new(OpenFile {
-            shared: shared.clone(),
-            object: inode.object,
-            array: Rc::new(Array::open(&shared.targets, inode.object)?),
-            place: RefCell::new(Some(place)),
-            options: inode.options,
-            writing: Cell::new(false),
-            writes: Cell::new(0),
-            end: Cell::new(0),
-            written_at: Cell::new(0),
-            appending: Semaphore::new(1),
-            in_use: RefCell::default(),
-            may_be_gone: Cell::new(false),
-            marking: Semaphore::new(1),
-            is_marked: Cell::new(false),
-            changed: Cell::new(inode.changed),
-            size_seen: Cell::new(0),
-            is_regular: inode.kind == Kind::File,
-            remembered: Remembered::new(inode.changed),
-            promised: Promised::default(),
-        });
+        let open = OpenFile::new(shared, inode.object, Some(place), inode.options, inode.changed)?;
+        let open = Rc::new(OpenFile { is_regular: inode.kind == Kind::File, ..open });
         match shared.is_timed() {
             true => shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open)),
             false => shared.open_files.borrow_mut().insert(key, Rc::downgrade(&open)),
@@ -464,6 +446,37 @@ impl<T> OpenFile<T> {
 }
 
 impl<T: Store> OpenFile<T> {
+    /// A regular file, whose entry was seen with the time of change `changed`.
+    fn new(
+        shared: &Rc<Shared<T>>,
+        object: ObjectId,
+        place: Option<Place<T>>,
+        options: FileOptions,
+        changed: u64,
+    ) -> Result<Self, FsError> {
+        Ok(Self {
+            shared: shared.clone(),
+            object,
+            array: Rc::new(Array::open(&shared.targets, object)?),
+            place: RefCell::new(place),
+            options,
+            writing: Cell::new(false),
+            writes: Cell::new(0),
+            end: Cell::new(0),
+            written_at: Cell::new(0),
+            appending: Semaphore::new(1),
+            in_use: RefCell::default(),
+            may_be_gone: Cell::new(false),
+            marking: Semaphore::new(1),
+            is_marked: Cell::new(false),
+            changed: Cell::new(changed),
+            size_seen: Cell::new(0),
+            is_regular: true,
+            remembered: Remembered::new(changed),
+            promised: Promised::default(),
+        })
+    }
+
     /// The directory that has the file. Where that one is itself is not known.
     pub(crate) fn parent(&self, place: &Place<T>) -> Result<Directory<T>, FsError> {
         Directory::new(&self.shared, place.document.id(), place.clone())

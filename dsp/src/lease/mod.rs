@@ -88,6 +88,14 @@ impl Lease {
         self.state.get() == State::Held && self.mode.get() >= mode && now < self.valid_until.get()
     }
 
+    /// Whether it keeps all others out now. It does so also while it is given back, until what it covers is stored.
+    pub(crate) fn excludes_others(&self, now: Time) -> bool {
+        self.used.set(now);
+        matches!(self.state.get(), State::Held | State::Recalled)
+            && self.mode.get() == Mode::Write
+            && now < self.valid_until.get()
+    }
+
     /// Whether it has been held from before `stamp` until now. Then what was read since is right for as long as it is held.
     pub(crate) fn is_held_since(&self, stamp: u64) -> bool {
         self.state.get() == State::Held && self.since.get() < stamp
@@ -129,6 +137,8 @@ pub(crate) struct Leases<E: Env> {
     settle: OnceCell<Settle>,
     /// The handle was closed, or the mount has ended.
     is_over: Cell<bool>,
+    /// No lease is asked for.
+    is_suspended: Cell<bool>,
     /// A lease or a session has another state.
     changed: Notify,
 }
@@ -147,8 +157,8 @@ impl<E: Env> Leases<E> {
         });
         // A later mount through the same handle has later sessions.
         let counter = Cell::new(io.env().clock().now().0);
-        let (sessions, held, denied, settle, is_over, changed) = Default::default();
-        Rc::new(Self { io, sessions, held, denied, counter, eternal, settle, is_over, changed })
+        let (sessions, held, denied, settle, is_over, is_suspended, changed) = Default::default();
+        Rc::new(Self { io, sessions, held, denied, counter, eternal, settle, is_over, is_suspended, changed })
     }
 
     pub(crate) fn settle_with(&self, settle: Settle) {
@@ -211,7 +221,9 @@ impl<E: Env> Leases<E> {
             match known {
                 // A copy goes on to its next snapshot without a recall.
                 _ if self.io.container().may_be_copy() => return None,
-                _ if is_denied || self.is_over() || self.eternal.is_some() => return None,
+                _ if is_denied || self.is_over() || self.is_suspended() || self.eternal.is_some() => {
+                    return None;
+                }
                 Some(lease) if lease.is_asked.get() => self.changed.notified().await,
                 Some(lease) if lease.state.get() != State::Held => return None,
                 None if self.count() >= LEASES_MAX => return None,
@@ -296,6 +308,39 @@ impl<E: Env> Leases<E> {
             let _ = leases.call_patiently(&session, Verb::Release(lease.id)).await;
             leases.forget(&session, &lease);
         });
+    }
+
+    /// Begins to give all leases back, as if they were recalled, and to end all sessions. Asks for none until [`resume`](Self::resume).
+    pub(crate) fn suspend(self: &Rc<Self>) {
+        self.is_suspended.set(true);
+        for session in self.sessions.borrow().values() {
+            let (leases, session) = (self.clone(), session.clone());
+            let close = async move { leases.close(&session).await };
+            self.io.env().scheduler().spawn(Class::Foreground, "end a lease session", close);
+        }
+    }
+
+    pub(crate) fn resume(&self) {
+        self.is_suspended.set(false);
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended.get()
+    }
+
+    /// Sessions that a vpool may know of.
+    pub(crate) fn open_sessions(&self) -> usize {
+        self.sessions.borrow().values().filter(|session| !session.has_ended()).count()
+    }
+
+    /// Goes on behind the last stamp of an earlier mount of the handle.
+    pub(crate) fn follow(&self, stamp: u64) {
+        self.counter.update(|own| own.max(stamp));
+    }
+
+    /// The handle was closed. Each session ends with its next request.
+    pub(crate) fn note_over(&self) {
+        self.is_over.set(true);
     }
 
     /// Gives all leases back and ends all sessions. The kernel has gone, so nobody waits for its time-outs.

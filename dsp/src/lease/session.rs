@@ -67,6 +67,10 @@ impl Session {
         self.phase.get() == Phase::Active
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.phase.get() == Phase::Ended
+    }
+
     pub(super) fn is_active_in(&self, opening: u64) -> bool {
         self.phase.get() == Phase::Active && self.opening.get() == opening
     }

@@ -80,6 +80,20 @@ impl Credit {
         self.wanted.get() > 0
     }
 
+    /// Has it given back. No other is asked for until [`resume`](Self::resume).
+    pub(super) fn suspend(&self) {
+        self.is_ending.set(true);
+        self.changed.notify_one();
+    }
+
+    pub(super) fn resume(&self) {
+        self.is_ending.set(false);
+    }
+
+    pub(super) fn is_released(&self) -> bool {
+        matches!(self.phase(), Phase::Absent | Phase::NotOffered)
+    }
+
     /// Whether gathered changes may rest on it.
     pub(super) fn is_in_use(&self) -> bool {
         matches!(self.phase(), Phase::Held | Phase::Draining)
@@ -252,10 +266,9 @@ impl<E: Env> Inner<E> {
 
     /// Gives the credit back, and asks for no other.
     pub(super) async fn end_credit(&self) {
-        self.credit.is_ending.set(true);
-        self.credit.changed.notify_one();
+        self.credit.suspend();
         let released = async {
-            while !matches!(self.credit.phase(), Phase::Absent | Phase::NotOffered) {
+            while !self.credit.is_released() {
                 self.stored.notified().await;
             }
         };

@@ -10,7 +10,7 @@ use daos_dsr::client::{Change, ContainerEpochs, Punch};
 use daos_types::ObjectId;
 use daos_xstream::{Env, boxed, sync::Semaphore};
 
-use super::{Inner, Mount, Node, storing::Reach};
+use super::{DROPPED_LOCKS, Inner, Mount, Node, storing::Reach};
 use crate::{
     FileLock, FsError, LockKind,
     lease::{Lease, Mode},
@@ -114,7 +114,7 @@ impl<E: Env> Inner<E> {
         own: Held,
     ) -> Option<Result<Option<FileLock>, FsError>> {
         let mut kept = local.kept.borrow_mut();
-        let kept = kept.as_mut().filter(|kept| kept.lease.allows(Mode::Write, self.now()))?;
+        let kept = kept.as_mut().filter(|kept| kept.lease.excludes_others(self.now()))?;
         Some(call.apply(&kept.locks, own).map(|outcome| match outcome {
             Outcome::Refused(other) => Some(other.lock),
             Outcome::Granted(locks) => {
@@ -163,6 +163,9 @@ impl<E: Env> Inner<E> {
         };
         let Some(file) = lease.dkey().and_then(ObjectId::from_bytes) else { return };
         let Some(local) = self.locks.borrow().get(&file).cloned() else { return };
+        if self.leases.is_suspended() && self.env.has_defect(DROPPED_LOCKS) {
+            local.kept.take();
+        }
         while is_under(&local) {
             let turn = local.turn.acquire().await;
             let stored = if is_under(&local) { self.store_kept(file, &local).await } else { Ok(()) };

@@ -41,6 +41,7 @@ use crate::{
 mod attributes;
 mod credit;
 mod gathered;
+mod handover;
 mod locks;
 mod lookup;
 mod names;
@@ -55,6 +56,7 @@ mod schedule;
 mod storing;
 mod writing;
 
+pub use handover::{DROPPED_LOCKS, FORGOTTEN_USE, MountImage};
 pub use node::Node;
 
 /// Bytes that all files together hold from reading ahead.
@@ -124,6 +126,8 @@ struct Inner<E: Env> {
     young: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
     /// A young file's use could not begin. While there are young files, an open then asks at once, and so hears of a limit.
     are_uses_refused: Cell<bool>,
+    /// Young files whose use is beginning in the background.
+    claims: Cell<usize>,
     /// Gathered `mkdir` calls that are being stored.
     unmade_folders: Cell<usize>,
     is_tended: Cell<bool>,
@@ -158,6 +162,7 @@ impl<E: Env> Mount<E> {
             dirty: RefCell::default(),
             young: RefCell::default(),
             are_uses_refused: Cell::new(false),
+            claims: Cell::new(0),
             unmade_folders: Cell::new(0),
             is_tended: Cell::new(false),
             stores: Semaphore::new(STORES_AT_ONCE),
@@ -191,6 +196,11 @@ impl<E: Env> Mount<E> {
     /// another client waits for one of its write leases.
     pub fn is_lost(&self) -> bool {
         self.0.leases.is_over()
+    }
+
+    /// Tells it that its handle was closed. By itself it learns that only from a request about leases.
+    pub fn note_lost(&self) {
+        self.0.leases.note_over();
     }
 
     /// What it holds.

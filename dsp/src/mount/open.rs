@@ -94,7 +94,7 @@ impl<E: Env> Inner<E> {
         self.keep_handle(node, file);
     }
 
-    fn keep_handle(self: &Rc<Self>, node: &Node<E>, file: File<Container<E>>) {
+    pub(super) fn keep_handle(self: &Rc<Self>, node: &Node<E>, file: File<Container<E>>) {
         if self.shared.tells_uses() && !file.0.is_protected() {
             self.young.borrow_mut().insert(node.object(), (node.clone(), self.now()));
             self.tend();

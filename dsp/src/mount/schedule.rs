@@ -72,6 +72,7 @@ impl<E: Env> Inner<E> {
             self.young.borrow_mut().values_mut().filter(|(_, since)| now.since(*since) >= AGE_MAX)
         {
             *since = now;
+            self.claims.update(|claims| claims + 1);
             let (inner, node) = (self.clone(), node.clone());
             self.env.scheduler().spawn(Class::Background, "use a file", async move {
                 if inner.is_kept_by_lease(&node) || inner.is_dirty(&node) {
@@ -81,6 +82,7 @@ impl<E: Env> Inner<E> {
                     // It may have been closed meanwhile.
                     inner.shared.end_uses_soon();
                 }
+                inner.claims.update(|claims| claims - 1);
             });
         }
     }

@@ -160,6 +160,17 @@ impl Uses {
         self.keep(used.at.object, used.number)
     }
 
+    /// Goes on with a use that an earlier mount of the same handle has begun.
+    pub(crate) fn inherit(&self, object: ObjectId, number: u64) -> Rc<InUse> {
+        assert!(self.of(object).is_none(), "a mount has two uses of one file");
+        self.keep(object, number)
+    }
+
+    /// Whether the targets have heard of every use that has ended.
+    pub(crate) fn are_told(&self) -> bool {
+        self.ended.borrow().is_empty() && self.outboxes.borrow().is_empty()
+    }
+
     fn keep(&self, object: ObjectId, number: u64) -> Rc<InUse> {
         let new =
             Rc::new(InUse { object, number, state: Cell::new(UseState::Held), ended: self.ended.clone() });

@@ -38,6 +38,8 @@ pub(super) struct Life {
     pub(super) number: u64,
     pub(super) files: Files,
     pub(super) mount: Option<Mount<SimEnv>>,
+    /// No further step begins.
+    pub(super) is_parked: Cell<bool>,
 }
 
 impl Actor {
@@ -60,15 +62,20 @@ impl Actor {
         loop {
             let number = self.life.get();
             let lived = async {
-                let files = door.open(&env).await?;
+                let objects = door.objects(&env).await?;
+                let files = Door::files(&env, &objects).await?;
                 let is_mount = matches!(self.way, Way::WriteBack | Way::Default);
                 let mount = is_mount.then(|| mount(files.clone(), self.way == Way::WriteBack));
-                let life = Life { actor: self.clone(), env: env.clone(), number, files, mount };
+                let is_parked = Cell::new(false);
+                let mut life =
+                    Life { actor: self.clone(), env: env.clone(), number, files, mount, is_parked };
                 if self.way == Way::Audit {
                     return life.audit().await;
                 }
-                let (first, second) = both(life.work(), life.work()).await;
-                first.and(second)?;
+                if is_mount && life.below(2) == 0 {
+                    life.work_and_hand_over(&objects).await?;
+                }
+                life.work_twice().await?;
                 match &life.mount {
                     Some(mount) => mount.end().await,
                     None => Ok(()),
@@ -99,9 +106,19 @@ impl Life {
         self.env.clock().sleep_until(self.env.clock().now() + time).await;
     }
 
+    /// Whether the run goes on.
+    pub(super) fn goes_on(&self) -> bool {
+        !self.actor.model.is_ending.get() && self.actor.model.first_breach().is_none()
+    }
+
+    pub(super) async fn work_twice(&self) -> Result<(), FsError> {
+        let (first, second) = both(self.work(), self.work()).await;
+        first.and(second)
+    }
+
     async fn work(&self) -> Result<(), FsError> {
         let model = &self.actor.model;
-        while !model.is_ending.get() && model.first_breach().is_none() {
+        while self.goes_on() && !self.is_parked.get() {
             // The library takes no leases, and would leave none to others if it came often.
             self.pause(if self.mount.is_some() { 300 } else { 4000 }).await;
             Box::pin(self.step()).await?;

@@ -1,8 +1,9 @@
-//! Several mounts with leases, and a client of the library, in one file system. Mounts are frozen, cut off and killed. Engines lose
+//! Several mounts with leases, and a client of the library, in one file system. Mounts are frozen, cut off, killed and handed over. Engines lose
 //! power and stop in order, so vpools fail over and move.
 
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
+use daos_dsp::mount::{DROPPED_LOCKS, FORGOTTEN_USE};
 use daos_xstream::{
     Bug,
     Defect::{self, Listed},
@@ -14,6 +15,7 @@ pub mod accounting;
 mod actor;
 pub mod counting;
 pub mod filling;
+mod handover;
 pub mod history;
 mod model;
 pub mod rogue;
@@ -37,12 +39,14 @@ const EVICTING: Duration = Duration::from_secs(14);
 const LIVENESS_MAX: Duration = Duration::from_secs(120);
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
-pub const CANARIES: [(&str, Defect, Promise); 5] = [
+pub const CANARIES: [(&str, Defect, Promise); 7] = [
     ("unrecalled-lease", Listed(Bug::UnrecalledLease), Promise::NoStaleRead),
     ("unstored-session", Listed(Bug::UnstoredSession), Promise::NoStaleRead),
     ("unflushed-sync", Listed(Bug::UnflushedSync), Promise::SyncedStays),
     ("unrevoked-lease", Listed(Bug::UnrevokedLease), Promise::NoLateWrite),
     ("early-rename", Listed(Bug::EarlyRename), Promise::RenamedIsWhole),
+    ("dropped-locks", DROPPED_LOCKS, Promise::OneLockHolder),
+    ("forgotten-use", FORGOTTEN_USE, Promise::RemovalFreesAll),
 ];
 
 /// How often each procedure has answered with each status.

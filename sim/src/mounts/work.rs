@@ -37,7 +37,7 @@ pub(super) async fn prepare(files: &Files) -> Result<(), FsError> {
 }
 
 /// The bytes of a published file. Their number follows from the value.
-fn published(value: u64) -> Vec<u8> {
+pub(super) fn published(value: u64) -> Vec<u8> {
     value.to_le_bytes().repeat([1, 400, 700, 3000][value as usize % 4])
 }
 
@@ -51,7 +51,7 @@ fn number_of_link(target: Option<&Vec<u8>>) -> u64 {
 }
 
 /// `None` for what is absent.
-fn found<T>(result: Result<T, FsError>) -> Result<Option<T>, FsError> {
+pub(super) fn found<T>(result: Result<T, FsError>) -> Result<Option<T>, FsError> {
     match result {
         Err(FsError::NotFound(_)) => Ok(None),
         result => result.map(Some),
@@ -99,7 +99,7 @@ impl Life {
         &self.actor.model
     }
 
-    fn log(&self, line: impl FnOnce() -> String) {
+    pub(super) fn log(&self, line: impl FnOnce() -> String) {
         self.model().log(|| {
             format!("life {} ({:?}) at {:?}: {}", self.number, self.actor.way, self.env.clock().now(), line())
         });
@@ -260,7 +260,7 @@ impl Life {
     }
 
     /// Whether a fault has begun or ended since there were so many such events, or lasts still.
-    fn has_fault_since(&self, events: u64) -> bool {
+    pub(super) fn has_fault_since(&self, events: u64) -> bool {
         self.model().faults.get() != events || events % 2 == 1
     }
 
@@ -359,11 +359,21 @@ impl Life {
     }
 
     async fn lock(&self, mount: &Mount<SimEnv>) -> Result<(), FsError> {
+        let Some((file, owner)) = self.take_lock(mount).await? else { return Ok(()) };
+        self.pause(1000).await;
+        self.unlock(mount, &file, owner).await
+    }
+
+    /// Tries to lock the file that all mounts lock. Returns that file, and the lock's owner.
+    pub(super) async fn take_lock(
+        &self,
+        mount: &Mount<SimEnv>,
+    ) -> Result<Option<(Node<SimEnv>, u64)>, FsError> {
         let (node, _) = mount.lookup(&mount.root(), b"3").await?.0.expect("the folders stay");
         let (file, _) = mount.lookup(&node, b"log").await?.0.expect("the logs stay");
         // One mount asks most of the time, so that it gets the lease of the locks.
         if self.actor.home != 0 && self.below(4) != 0 {
-            return Ok(());
+            return Ok(None);
         }
         let (model, owner) = (self.model(), self.model().next());
         if mount
@@ -375,7 +385,7 @@ impl Life {
             .await?
             .is_some()
         {
-            return Ok(());
+            return Ok(None);
         }
         if !model.is_doomed(self.number)
             && let Some(other) =
@@ -383,9 +393,17 @@ impl Life {
         {
             model.breach(Promise::OneLockHolder, format!("lives {other} and {} hold the lock", self.number));
         }
-        self.pause(1000).await;
-        model.lock_holder.update(|holder| holder.filter(|holder| *holder != self.number));
-        mount.unlock(&file, LockKind::Flock, owner, 0, u64::MAX).await
+        Ok(Some((file, owner)))
+    }
+
+    pub(super) async fn unlock(
+        &self,
+        mount: &Mount<SimEnv>,
+        file: &Node<SimEnv>,
+        owner: u64,
+    ) -> Result<(), FsError> {
+        self.model().lock_holder.update(|holder| holder.filter(|holder| *holder != self.number));
+        mount.unlock(file, LockKind::Flock, owner, 0, u64::MAX).await
     }
 
     async fn use_library(&self, folder: usize) -> Result<(), FsError> {

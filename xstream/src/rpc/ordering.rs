@@ -168,6 +168,14 @@ impl Ordering {
     }
 }
 
+impl<E: Env> Endpoint<E> {
+    /// Whether a change whose future was dropped may still be applied.
+    pub fn has_abandoned_changes(&self) -> bool {
+        let now = self.env().clock().now();
+        self.0.ordering.abandoned.borrow().iter().any(|attempt| now < attempt.deadline)
+    }
+}
+
 impl<E: Env> Inner<E> {
     /// Closes the connections that a caller has lost, and tells it the time.
     pub(super) fn welcome(&self, peer: &Rc<Peer>, header: &Header, body: &[u8]) {

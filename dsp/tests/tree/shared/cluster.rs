@@ -226,6 +226,17 @@ async fn connect(service: &Service<SimEnv>) -> daos_dsm::client::PoolHandle<SimE
 }
 
 impl Tree {
+    /// The same handle, as another process would have it.
+    pub async fn inherited(&self) -> Self {
+        let container = ContainerHandle::global_to_local(
+            self.container.pool().clone(),
+            &self.container.local_to_global(),
+        );
+        let container = container.expect("a handle");
+        let fs = Fs::mount(&Container::new(&container), options(&self.env, None)).await.expect("mounted");
+        Self { container, fs, env: self.env.clone() }
+    }
+
     async fn mount(env: &SimEnv, addresses: Vec<Vec<Address>>) -> Self {
         let pool = connect(&service_of(env, addresses)).await;
         let container = pool.container_open(home(), OpenOptions::WRITE).await.expect("opened");

@@ -1,15 +1,18 @@
 //! Writes that one full target refuses, while another one has room.
 
+use std::time::Duration;
+
 use daos_dsm::{
     client::ObjectAddress,
     rpc::object::{EPOCH_NOW, flags},
 };
-use daos_dsp::layout::file_object;
+use daos_dsp::{FileLock, Kind, LockKind, NewEntry, layout::file_object};
 use daos_dsr::class;
 use daos_xstream::{Bug, IoBuffer, rpc::Status};
 
 use super::{
-    cluster::{Cluster, Tree},
+    cluster::{Cluster, Tree, attributes},
+    mounts::mount,
     widening::of_class,
 };
 
@@ -90,4 +93,40 @@ fn the_cells_of_one_write_travel_at_once() {
         })
     });
     assert!(whole < by_cell * 3 / 4, "{whole:?} in one call, {by_cell:?} in a call for each cell");
+}
+
+/// The handover that has stopped the caching is refused then. Programs must not notice.
+#[test]
+fn locks_that_a_full_pool_cannot_store_go_on_working() {
+    let cluster = Cluster::sized(2, 1, true, 32 << 20);
+    cluster.run(&cluster.client(), async |tree| {
+        let (filler, mount) =
+            (tree.fs.mkdir("/filler", attributes()).await.expect("made"), mount(&tree, false));
+        let (file, ..) = mount
+            .create(&mount.root(), b"file", NewEntry::new(Kind::File, attributes()))
+            .await
+            .expect("made");
+        let lock = async |owner| {
+            let lock = FileLock { owner, process: 1, first: owner, last: owner, exclusive: true };
+            mount.lock(&file, LockKind::Range, lock).await
+        };
+        for number in 0.. {
+            assert_eq!(lock(1).await, Ok(None));
+            let name = format!("{number}");
+            if filler.create_with(name.as_bytes(), attributes(), &[1; 4096], 4096, true).await.is_err() {
+                break;
+            }
+        }
+        for owner in 2..100 {
+            assert_eq!(lock(owner).await, Ok(None));
+        }
+        mount.stop_caching();
+        tree.sleep(Duration::from_secs(4)).await;
+        assert!(mount.backlog() > 0, "the pool has taken the locks");
+        mount.resume_caching();
+        assert_eq!(lock(100).await, Ok(None));
+        for owner in 1..=100 {
+            assert_eq!(mount.unlock(&file, LockKind::Range, owner, 0, u64::MAX).await, Ok(()));
+        }
+    });
 }

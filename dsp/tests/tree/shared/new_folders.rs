@@ -1,5 +1,7 @@
 //! New folders: what their lease spares, and what a killed mount and a full pool leave of a gathered `mkdir`.
 
+use std::time::Duration;
+
 use daos_dsp::{Kind, NewEntry};
 use daos_xstream::{join_all, rpc::Status};
 use daos_xstream_sim::Loss;
@@ -35,14 +37,14 @@ fn a_killed_mount_loses_at_most_32_folders() {
 }
 
 #[test]
-fn a_folder_that_finds_no_space_fails_the_sync_of_what_is_in_it() {
+fn a_folder_that_finds_no_space_fails_the_sync_of_what_is_in_it_also_after_a_handover() {
     let cluster = Cluster::sized(2, 1, true, 32 << 20);
     cluster.sim.plant(daos_dsm_base::quota_canaries::FORGOTTEN_CREDIT);
     cluster.run(&cluster.client(), async |tree| {
         let filler = tree.fs.mkdir("/filler", attributes()).await.expect("made");
         let (mount, log) = mount_with(&tree, true, u64::MAX);
         let (root, mut rounds) = (mount.root(), 0..);
-        let (name, error) = loop {
+        let (name, file, error) = loop {
             let round = rounds.next().filter(|round| *round < 1000).expect("the pool fills");
             let fill = async |number| {
                 filler
@@ -58,15 +60,28 @@ fn a_folder_that_finds_no_space_fails_the_sync_of_what_is_in_it() {
             let (file, ..) = mount.create(&folder, b"file", new(Kind::File)).await.expect("gathered");
             match mount.sync(&file, false).await {
                 Ok(()) => drop(tree.fs.stat(format!("/{name}/file")).await.expect("it was synced")),
-                Err(error) if tree.fs.stat(format!("/{name}")).await.is_err() => break (name, error),
+                Err(error) if tree.fs.stat(format!("/{name}")).await.is_err() => break (name, file, error),
                 Err(_) => {}
             }
         };
         assert!(log.borrow().iter().any(|line| line.starts_with(&format!("/{name}: "))), "{log:?}");
         assert_eq!(error.errno(), Status::NO_SPACE.0, "{error}");
         assert!(mount.lookup(&root, name.as_bytes()).await.expect("an answer").0.is_none());
-        assert_eq!(mount.sync_all().await.map_err(|error| error.errno()), Err(Status::NO_SPACE.0));
-        assert_eq!(mount.end().await, Ok(()));
+        mount.stop_caching();
+        while !mount.is_still() {
+            tree.sleep(Duration::from_millis(10)).await;
+        }
+        let (successor, _) = mount_with(&tree.inherited().await, true, u64::MAX);
+        let inherited =
+            successor.adopt(mount.image([file.clone()])).expect("adopted")[&file.object()].clone();
+        for (mount, file) in [(mount, file), (successor, inherited)] {
+            assert_eq!(
+                mount.sync(&file, false).await.map_err(|error| error.errno()),
+                Err(Status::NO_SPACE.0)
+            );
+            assert_eq!(mount.sync_all().await.map_err(|error| error.errno()), Err(Status::NO_SPACE.0));
+            assert_eq!(mount.end().await, Ok(()));
+        }
     });
 }
 
