@@ -20,6 +20,7 @@ sys.path.insert(0, str(REPOSITORY / "tests"))
 
 from cluster import Cluster, System, lay_out_python_package, wait_until
 from configured import Configured
+from mounts import server_of
 
 MIB = 1 << 20
 MADV_POPULATE_WRITE = 23
@@ -187,4 +188,4 @@ class Rig:
             command = [*starts["Python"], point / "file"] if mount else [*starts[interface], "tank", container]
             process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
             stack.enter_context(process)
-            yield Worker(process, (mount or process).pid)
+            yield Worker(process, server_of(mount.pid) if mount else process.pid)

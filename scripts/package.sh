@@ -119,7 +119,7 @@ pack daos-server "libfabric1, libpmem1, passwd, daos-client (= $version)" "DAOS 
  It serves pools, containers, objects and files from this machine's memory and disks."
 
 programs daos-client daos dmg dfuse
-document daos-client docs/files.md docs/jobs.md docs/bandwidth.md docs/homes.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md
+document daos-client docs/files.md docs/jobs.md docs/bandwidth.md docs/homes.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md docs/upgrading.md
 install -D -m 644 "$built/libdaos_capi.so" "$folder/daos-client/$libraries/libdaos.so.2"
 strip --strip-debug "$folder/daos-client/$libraries/libdaos.so.2"
 install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service engine/package/daos-mirror@.service \
@@ -127,6 +127,18 @@ install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfu
 install -D -m 755 -t "$folder/daos-client/usr/libexec/daos/slurm" engine/package/slurm/{prolog,epilog,task-prolog}
 install -m 644 -t "$folder/daos-client/usr/libexec/daos/slurm" engine/package/slurm/common.sh
 install -D -m 755 -t "$folder/daos-client/sbin" engine/package/mount.daos
+install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/postinst" <<'SCRIPT'
+#!/bin/sh
+set -e
+if [ "$1" = configure ] && [ -n "$2" ]; then
+    if [ -d /run/systemd/system ]; then
+        systemctl daemon-reload
+        systemctl try-restart daos-agent.service
+    fi
+    # A mount that cannot be handed over goes on with its old program.
+    timeout 600 dfuse --upgrade --all || echo "daos-client: some mounts keep the old program; run dfuse --upgrade --all again later" >&2
+fi
+SCRIPT
 install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e

@@ -1,12 +1,20 @@
 """File systems and their mounts, for tests. The fixture `home` of `conftest.py` gives a `Home`."""
 
 import os
+import signal
 import subprocess
 import time
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from cluster import TIMEOUT_SECONDS, Engine, detach_everywhere, wait_until
+
+
+def server_of(keeper: int) -> int:
+    """The process that does the work of a `dfuse`. Up to release 0.3.0 that is the one that was started."""
+    children = Path(f"/proc/{keeper}/task/{keeper}/children").read_text().split()
+    return int(children[0]) if children else keeper
 
 
 class Home:
@@ -20,7 +28,7 @@ class Home:
         self.processes: dict[Path, subprocess.Popen[bytes]] = {}
         engine.run("daos", "container", "create", "tank", self.label, "--type", "POSIX")
 
-    def mount(self, *options: str, old_kernel: bool = False, mounter: int = 0) -> Path:
+    def mount(self, *options: str, old_kernel: bool = False, mounter: int = 0, program: Path | str = "dfuse") -> Path:
         """Mounts it once more. With `old_kernel` files go through the page cache, as before Linux 6.6.
 
         `mounter` is the real user ID of `dfuse`, whom the kernel names as the mount's user.
@@ -28,7 +36,7 @@ class Home:
         point = self.engine.folder.parent / f"mount-{time.monotonic_ns()}"
         point.mkdir()
         mode = ["--write-back"] if self.writes_back else []
-        command = ["dfuse", "--foreground", *mode, *options, f"tank/{self.label}", str(point)]
+        command = [str(program), "--foreground", *mode, *options, f"tank/{self.label}", str(point)]
         if mounter:
             command = ["setpriv", f"--ruid={mounter}", f"--rgid={mounter}", "--clear-groups", *command]
         environment = {**self.engine.environment, **({"DFUSE_OLD_KERNEL": "1"} if old_kernel else {})}
@@ -43,6 +51,21 @@ class Home:
         self.engine.run("umount", point)
         detach_everywhere(point)
         return self.processes[point].wait(TIMEOUT_SECONDS)
+
+    def server(self, point: Path) -> int:
+        return server_of(self.processes[point].pid)
+
+    @contextmanager
+    def frozen(self, point: Path) -> Iterator[None]:
+        """Stops the server of a mount."""
+        server = self.server(point)
+        os.kill(server, signal.SIGSTOP)
+        try:
+            threads = Path(f"/proc/{server}/task")
+            wait_until("it has stopped", lambda: all("\nState:\tT" in one.read_text() for one in threads.glob("*/status")))
+            yield
+        finally:
+            os.kill(server, signal.SIGCONT)
 
     def shell(self, folder: Path, script: str, user: int = 0) -> subprocess.CompletedProcess[str]:
         """Runs commands in a folder until one fails, as a user whose group has the same number."""

@@ -91,7 +91,7 @@ def test_a_mount_moves_large_files_by_its_threads(node, writes_back):
         one, other = home.mount("--data-threads", "3"), home.mount("-o", "data-threads=4")
         (one / "small").write_bytes(bytes(100_000))
         assert (other / "small").read_bytes() == bytes(100_000)
-        assert data_threads(home.processes[one].pid) == []
+        assert data_threads(home.server(one)) == []
 
         files = {str(number): random.Random(number).randbytes(5 * MIB + number * 4321) for number in range(4)}
         with ThreadPoolExecutor(4) as callers:
@@ -102,7 +102,7 @@ def test_a_mount_moves_large_files_by_its_threads(node, writes_back):
             (one / f"folder{number}").mkdir()
 
         for point, count in [(one, 3), (other, 4)]:
-            pid = home.processes[point].pid
+            pid = home.server(point)
             masks = [int(re.search(r"SigBlk:\t(\w+)", status)[1], 16) for status in data_threads(pid)]
             assert len(masks) == count and all(
                 mask >> (signal.SIGTERM - 1) & 1 > mask >> (signal.SIGSEGV - 1) & 1 for mask in masks
@@ -181,7 +181,7 @@ def test_a_busy_mount_starts_threads(shared_engine, monkeypatch):
             file.truncate(1 << 40)
         for _ in range(4):
             readers.enter_context(running(["dd", f"if={root}/holes", "iflag=direct", "bs=1M", "of=/dev/null"]))
-        wait_until("the threads have started", lambda: len(data_threads(home.processes[root].pid)) == 2)
+        wait_until("the threads have started", lambda: len(data_threads(home.server(root))) == 2)
 
 
 def test_a_mount_of_root_reads_ahead_in_whole_cells(shared_engine):

@@ -127,7 +127,7 @@ def test_a_killed_mount_keeps_what_git_and_sqlite_have_synced(home):
 def test_a_sync_of_the_root_reports_what_an_eviction_has_lost(home):
     root = home.mount()
     (root / "file").write_text("gathered")
-    with frozen(home.processes[root]):
+    with home.frozen(root):
         home.engine.run("dmg", "pool", "evict", "tank")
     wait_until("the mount works again", lambda: home.shell(root, "echo text >new; sync new").returncode == 0, seconds=60)
     synced = home.shell(root, "sync .")

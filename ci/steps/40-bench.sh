@@ -1,4 +1,9 @@
 #!/usr/bin/env bash
-# Runs every case of the benchmarks briefly and checks that the rows are whole: ci/steps/40-bench.sh  (half a minute once built)
+# Runs every case of the benchmarks briefly and checks that the rows are whole: ci/steps/40-bench.sh  (two minutes once built)
 set -euo pipefail
-BENCH_PROFILE=dev exec "$(dirname "$0")/../../scripts/bench-smoke.sh"
+cd "$(dirname "$0")/../.."
+BENCH_PROFILE=dev scripts/bench-smoke.sh
+DAOS_PROGRAMS=$(scripts/build.sh dev)
+export DAOS_PROGRAMS
+bench/handover.py --files 2000 --homes 6 --runs 1
+bench/storm.py --clients 1000

@@ -71,8 +71,12 @@ inside systemctl enable --now dfuse@tank-home
 before=$(inside systemctl show --property MainPID daos-engine)
 rm "$root"/packages/*
 cp "$folder"/new/*.deb "$root/packages"
+keeper=$(inside systemctl show --property MainPID dfuse@tank-home)
 install_new
 [ "$(inside dpkg-query -W -f '${Version}' daos-server)" = 0.1.0+2 ]
+inside systemctl reload dfuse@tank-home
+[ "$(inside daos -j filesystem query /mnt/daos/tank/home | jq .response.handovers)" = 2 ]
+[ "$(inside systemctl show --property MainPID dfuse@tank-home)" = "$keeper" ]
 [ "$(inside systemctl show --property MainPID daos-engine)" != "$before" ]
 [ "$(inside cat /mnt/daos/tank/home/greeting)" = hello ]
 inside systemctl disable --now dfuse@tank-home

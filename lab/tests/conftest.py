@@ -18,7 +18,7 @@ AS_ENGINE = "runuser -u daos -g daos -G disk -- daos_engine --config /etc/daos/s
 PATIENCE_SECONDS = 600
 WIPE = """systemctl disable --now autofs; rm -f /etc/auto.master.d/homes.autofs
     umount --all --lazy --types nfs4,fuse.dfuse; umount --lazy --quiet /home || true
-    pkill -KILL -x 'dfuse|daos_engine' || true
+    pkill -KILL -x 'dfuse|dfuse-server|daos_engine' || true
     systemctl stop nfs-server 'dfuse@*' 'daos-engine*'; systemctl reset-failed
     systemctl disable nfs-server; rm -f /etc/{exports.d/daos.exports,nfs.conf.d/daos.conf,sysctl.d/daos-nfs.conf}
     sysctl --quiet fs.leases-enable=1

@@ -11,17 +11,27 @@ use daos_program::{durations::seconds_within, output::Failure, system::SystemArg
 #[command(
     name = "dfuse",
     version,
-    override_usage = "dfuse [OPTIONS] POOL/CONTAINER MOUNTPOINT",
-    after_help = "Try: dfuse tank/home ~/daos\n     fusermount3 -u ~/daos\n\n\
+    override_usage = "dfuse [OPTIONS] POOL/CONTAINER MOUNTPOINT\n       dfuse --upgrade <MOUNTPOINT...|--all>",
+    after_help = "Try: dfuse tank/home ~/daos\n     dfuse --upgrade ~/daos\n     fusermount3 -u ~/daos\n\n\
                   In /etc/fstab: tank/home /srv/home fuse.dfuse _netdev,multi-user,write-back,dir=/var/lib/daos 0 0\n\
                   DAOS's own form works too: dfuse MOUNTPOINT POOL CONTAINER"
 )]
 pub struct Dfuse {
     #[command(flatten)]
     pub system: SystemArguments,
-    /// What to mount, and the folder where.
-    #[arg(required = true, num_args = 2..=3, value_name = "PLACE")]
-    places: Vec<String>,
+    /// What to mount, and the folder where. With `--upgrade`: mount points, or any paths on the mounts.
+    #[arg(value_name = "PLACE")]
+    pub places: Vec<String>,
+    /// Hand mounts over to the program that now has the path by which each was started. Their files stay open, and calls wait for
+    /// a moment. If that fails, the old program goes on.
+    #[arg(long, conflicts_with_all = MOUNT_ONLY)]
+    pub upgrade: bool,
+    /// With `--upgrade`: all mounts of this mount namespace, or for an ordinary user all of that user.
+    #[arg(long, requires = "upgrade", conflicts_with = "places")]
+    pub all: bool,
+    /// This process is the child of a keeper.
+    #[arg(long, hide = true)]
+    pub serve: bool,
     /// Show the files as a snapshot has them. They cannot be changed.
     #[arg(long, value_name = "NAME", visible_alias = "snap", conflicts_with_all = ["epoch", "at"])]
     snapshot: Option<String>,
@@ -66,6 +76,22 @@ pub struct Dfuse {
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
 }
+
+const USAGE: &str = "write dfuse POOL/CONTAINER MOUNTPOINT; dfuse --help has the options";
+
+/// Arguments that an upgrade would ignore.
+const MOUNT_ONLY: [&str; 10] = [
+    "snapshot",
+    "epoch",
+    "at",
+    "read_only",
+    "multi_user",
+    "home",
+    "write_back",
+    "cache",
+    "data_threads",
+    "options",
+];
 
 /// Longer than the kernel keeps anything.
 pub const FOR_EVER: Duration = Duration::from_secs(1 << 24);
@@ -130,12 +156,21 @@ fn wrong(what: impl Into<String>) -> Failure {
 }
 
 impl Dfuse {
+    /// Refuses a wrong number of places.
+    pub fn check_places(&self) -> Result<(), Failure> {
+        match (self.upgrade, self.places.len()) {
+            (true, 0) if !self.all => Err(wrong("--upgrade takes either mount points or --all")),
+            (true, _) | (false, 2 | 3) => Ok(()),
+            _ => Err(wrong(USAGE)),
+        }
+    }
+
     /// What the command line means.
     pub fn mount(&self) -> Result<Mount, Failure> {
         let (what, mountpoint) = match self.places.as_slice() {
             [what, mountpoint] => (what.split_once('/'), mountpoint),
             [mountpoint, pool, container] => (Some((pool.as_str(), container.as_str())), mountpoint),
-            _ => unreachable!("two or three"),
+            _ => return Err(wrong(USAGE)),
         };
         let parts = what.filter(|(pool, container)| !pool.is_empty() && !container.is_empty());
         let (pool, container) = parts

@@ -53,7 +53,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
 
 /// While no engine answers, the root is as it was. So systemd, which looks at mount points, does not wait for an engine that it is
 /// about to start.
-async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
+pub async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
     let (root, known) = (root.clone(), tree.root_seen.borrow().clone());
     let stat = async move { root.view.fs.stat(&root.node()).await };
     let seen = match known {

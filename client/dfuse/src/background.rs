@@ -11,6 +11,8 @@ use std::{
 
 use daos_program::output::Failure;
 
+use crate::keeper::program;
+
 /// In the environment of the program that stays.
 const MARK: &str = "DFUSE_IN_BACKGROUND";
 const READY: &str = "ready";
@@ -26,7 +28,7 @@ fn failed(error: io::Error) -> Failure {
 
 /// Starts the program that stays, and waits until it has mounted.
 pub fn start() -> Result<ExitCode, Failure> {
-    let mut child = Command::new(env::current_exe().map_err(failed)?)
+    let mut child = Command::new(program::own_path().map_err(failed)?)
         .args(env::args_os().skip(1))
         .env(MARK, "1")
         .stdin(Stdio::null())
@@ -49,11 +51,16 @@ pub fn start() -> Result<ExitCode, Failure> {
     Ok(ExitCode::FAILURE)
 }
 
-/// Says that the files are there, and leaves the terminal. From here on nobody reads what this program prints.
-pub fn mounted() -> io::Result<()> {
+/// Leaves the terminal and the working folder.
+pub fn detach() -> io::Result<()> {
     // Who leads a group of processes cannot leave it, and need not.
     let _ = rustix::process::setsid();
-    env::set_current_dir("/")?;
+    env::set_current_dir("/")
+}
+
+/// Says that the files are there, and leaves the terminal. From here on nobody reads what this program prints.
+pub fn mounted() -> io::Result<()> {
+    detach()?;
     io::stdout().write_all(READY.as_bytes())?;
     io::stdout().flush()
 }

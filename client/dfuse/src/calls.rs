@@ -33,6 +33,8 @@ pub struct Call {
     interrupted_at: Cell<Option<Time>>,
     interruption: Notify,
     is_given_up: Cell<bool>,
+    /// Of a wait for a lock: its owner had none before. After a handover the owner is noted already.
+    pub had_no_locks: Cell<bool>,
 }
 
 impl Call {
@@ -43,7 +45,12 @@ impl Call {
             interrupted_at: Cell::new(None),
             interruption: Notify::new(),
             is_given_up: Cell::new(false),
+            had_no_locks: Cell::new(false),
         }
+    }
+
+    pub fn request(&self) -> &Request {
+        &self.request
     }
 
     pub fn header(&self) -> &InHeader {

@@ -34,6 +34,9 @@ pub const EROFS: Refused = of(Errno::ROFS);
 pub const ESTALE: Refused = of(Errno::STALE);
 pub const EXDEV: Refused = of(Errno::XDEV);
 
+/// No error, and no answer: the request is parked for a handover, and begins again after it.
+pub const PARKED: Refused = Refused(0);
+
 impl Refused {
     /// The kernel rejects an answer with a number of 512 or more, such as a status of DAOS's own.
     pub fn of_status(status: i32) -> Self {

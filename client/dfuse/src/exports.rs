@@ -101,7 +101,7 @@ struct Scanned {
 pub struct Exports {
     hints: RefCell<Hints>,
     /// The kernel has asked for a handle.
-    is_used: Cell<bool>,
+    pub is_used: Cell<bool>,
     /// The numbers that the next scan looks for.
     wanted: RefCell<HashSet<u64>>,
     /// When the scan under way last made progress.

@@ -1,6 +1,6 @@
 //! Opening and closing files.
 
-use std::{cell::RefCell, collections::HashSet, rc::Rc};
+use std::{cell::RefCell, collections::HashSet, io, rc::Rc};
 
 use daos::fs::mount::Seen;
 use daos_xstream::Env;
@@ -16,6 +16,10 @@ use crate::{
     errors::{EIO, ENOENT, EPERM, EROFS, ESTALE, Refused},
     flags,
     fuse::abi::{FOPEN_NOFLUSH, FlushIn, OpenOut, feature},
+    handover::{
+        image::FileImage,
+        tables::{Export, Import},
+    },
     locks,
     nodes::{Access, Entry},
     pages,
@@ -41,6 +45,21 @@ impl OpenFile {
 
     pub fn fs(&self) -> &FileSystem {
         &self.entry.view.fs
+    }
+
+    pub fn image(&self, export: &mut Export) -> FileImage {
+        let (entry, node) = (export.entry(&self.entry), export.node(&self.entry.view, self.node.clone()));
+        FileImage { entry, node, flags: self.flags.bits(), caching: self.caching }
+    }
+
+    pub fn restore(image: &FileImage, import: &Import) -> io::Result<Self> {
+        let ((entry, view), flags) = (import.entry(image.entry)?, OFlags::from_bits_retain(image.flags));
+        Ok(Self {
+            entry: entry.clone(),
+            node: import.node(*view, image.node)?.1,
+            flags,
+            caching: image.caching,
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
+    io,
     rc::Rc,
 };
 
@@ -37,5 +38,26 @@ impl<T> Handles<T> {
 
     pub fn all(&self) -> Vec<u64> {
         self.open.borrow().keys().copied().collect()
+    }
+
+    /// The image of each with its number, and the next number.
+    pub fn image<I>(&self, mut image_of: impl FnMut(&T) -> I) -> (Vec<(u64, I)>, u64) {
+        (
+            self.open.borrow().iter().map(|(handle, value)| (*handle, image_of(value))).collect(),
+            self.next.get(),
+        )
+    }
+
+    pub fn restore<I>(
+        &self,
+        images: Vec<(u64, I)>,
+        next: u64,
+        restore: impl Fn(I) -> io::Result<T>,
+    ) -> io::Result<()> {
+        for (handle, image) in images {
+            self.open.borrow_mut().insert(handle, Rc::new(restore(image)?));
+        }
+        self.next.set(next);
+        Ok(())
     }
 }

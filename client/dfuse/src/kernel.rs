@@ -8,7 +8,6 @@ use std::{
     pin::{Pin, pin},
     rc::Rc,
     task::Poll,
-    time::Duration,
 };
 
 use daos_xstream::{Class, Either, Env, Spawn, race, sync::Notify};
@@ -19,12 +18,13 @@ use crate::{
     attributes,
     calls::Call,
     data,
-    errors::{EAGAIN, EIO, ENOSYS, ESTALE, Refused},
+    errors::{EAGAIN, EIO, ENOSYS, ESTALE, PARKED, Refused},
     files, flags,
     fuse::{
-        Malformed, Received, Request,
+        Device, Malformed, Received, Request,
         abi::{ForgetOne, opcode},
     },
+    handover::parking::Parked,
     listing, locks,
     log::warn,
     making, names, nfs,
@@ -37,12 +37,12 @@ use crate::{
 
 /// The kernel's side of a mount.
 pub struct Kernel {
-    relay: Rc<Relay>,
-    tree: Rc<Tree>,
-    /// How long a request may take.
-    patience: Duration,
+    pub relay: Rc<Relay>,
+    pub tree: Rc<Tree>,
     /// The last request that needed an engine timed out. The next ones wait a tenth as long.
     is_silent: Cell<bool>,
+    /// Calls whose task has not ended.
+    under_way: Cell<usize>,
     /// Calls whose work had to wait and is not done, by the kernel's number for them.
     waiting: RefCell<HashMap<u64, Rc<Call>>>,
     /// Those of them that were given up.
@@ -56,11 +56,11 @@ pub struct Kernel {
 
 impl Kernel {
     /// Serves the device whenever the client runs.
-    pub fn serve(relay: Rc<Relay>, tree: Rc<Tree>, patience: Duration) -> io::Result<Rc<Self>> {
+    pub fn serve(device: Device, tree: Rc<Tree>) -> io::Result<Rc<Self>> {
         let kernel = Rc::new(Self {
-            relay,
+            relay: Relay::new(device, tree.client.clone()),
             tree,
-            patience,
+            under_way: Cell::new(0),
             is_silent: Cell::new(false),
             waiting: RefCell::default(),
             given_up: RefCell::default(),
@@ -90,10 +90,40 @@ impl Kernel {
         }
     }
 
+    pub fn has_ended(&self) -> bool {
+        self.has_ended.get()
+    }
+
+    /// Whether no call is under way, and none begins unless the client runs.
+    pub fn is_idle(&self) -> bool {
+        self.under_way.get() == 0 && self.relay.has_no_readers()
+    }
+
+    /// Begins requests that were parked.
+    pub fn run(self: &Rc<Self>, parked: Vec<Parked>) {
+        for Parked { request, is_interrupted, had_no_locks } in parked {
+            let call = Rc::new(Call::new(request, self.tree.now()));
+            call.had_no_locks.set(had_no_locks);
+            if is_interrupted {
+                call.interrupt(self.tree.now());
+            }
+            self.dispatch(call);
+        }
+    }
+
+    fn arrive(self: &Rc<Self>, request: Request) {
+        match request.header.opcode {
+            // These take no answer, so a malformed one cannot be refused.
+            opcode::FORGET | opcode::BATCH_FORGET | opcode::INTERRUPT => drop(self.note(&request)),
+            _ if self.tree.parking.is_on() => self.tree.parking.add(request, false),
+            _ => self.dispatch(Rc::new(Call::new(request, self.tree.now()))),
+        }
+    }
+
     fn take(self: &Rc<Self>, received: io::Result<Received>) {
         let end = match received {
             Ok(Received::Nothing) => return,
-            Ok(Received::Request(request)) => return self.dispatch(request),
+            Ok(Received::Request(request)) => return self.arrive(request),
             Ok(Received::End) => Ok(()),
             Err(error) => Err(error),
         };
@@ -102,42 +132,40 @@ impl Kernel {
         self.changed.notify_all();
     }
 
-    fn dispatch(self: &Rc<Self>, request: Request) {
-        match request.header.opcode {
-            // These take no answer, so a malformed one cannot be refused.
-            opcode::FORGET | opcode::BATCH_FORGET | opcode::INTERRUPT => drop(self.note(&request)),
-            opcode::LOOKUP => self.start(request, names::lookup),
-            opcode::LINK => self.start(request, names::link),
-            opcode::UNLINK | opcode::RMDIR => self.start(request, names::remove),
-            opcode::RENAME | opcode::RENAME2 => self.start(request, names::rename),
-            opcode::MKNOD | opcode::MKDIR | opcode::SYMLINK => self.start(request, making::make),
-            opcode::CREATE => self.start(request, making::create),
-            opcode::TMPFILE => self.start(request, making::create_unnamed),
-            opcode::GETATTR => self.start(request, attributes::get),
-            opcode::SETATTR => self.start(request, attributes::set),
-            opcode::READLINK => self.start(request, attributes::readlink),
-            opcode::ACCESS => self.start(request, attributes::access),
-            opcode::OPEN => self.start(request, files::open),
-            opcode::FLUSH => self.start(request, files::flush),
-            opcode::RELEASE => self.start(request, files::release),
-            opcode::READ => self.start(request, data::read),
-            opcode::WRITE => self.start(request, data::write),
-            opcode::FSYNC => self.start(request, data::sync),
-            opcode::FSYNCDIR | opcode::SYNCFS => self.start(request, data::sync_all),
-            opcode::FALLOCATE => self.start(request, data::allocate),
-            opcode::LSEEK => self.start(request, data::seek),
-            opcode::OPENDIR => self.start(request, listing::open),
-            opcode::READDIR | opcode::READDIRPLUS => self.start(request, listing::read),
-            opcode::RELEASEDIR => self.start(request, listing::release),
-            opcode::GETXATTR => self.start(request, xattrs::get),
-            opcode::LISTXATTR => self.start(request, xattrs::list),
-            opcode::SETXATTR => self.start(request, xattrs::set),
-            opcode::REMOVEXATTR => self.start(request, xattrs::remove),
-            opcode::GETLK => self.start(request, locks::test),
-            opcode::SETLK | opcode::SETLKW => self.start(request, locks::set),
-            opcode::IOCTL => self.start(request, flags::ioctl),
-            opcode::STATFS => self.start(request, space::statfs),
-            _ => drop(self.refuse(request.header.unique, ENOSYS)),
+    fn dispatch(self: &Rc<Self>, call: Rc<Call>) {
+        match call.header().opcode {
+            opcode::LOOKUP => self.start(call, names::lookup),
+            opcode::LINK => self.start(call, names::link),
+            opcode::UNLINK | opcode::RMDIR => self.start(call, names::remove),
+            opcode::RENAME | opcode::RENAME2 => self.start(call, names::rename),
+            opcode::MKNOD | opcode::MKDIR | opcode::SYMLINK => self.start(call, making::make),
+            opcode::CREATE => self.start(call, making::create),
+            opcode::TMPFILE => self.start(call, making::create_unnamed),
+            opcode::GETATTR => self.start(call, attributes::get),
+            opcode::SETATTR => self.start(call, attributes::set),
+            opcode::READLINK => self.start(call, attributes::readlink),
+            opcode::ACCESS => self.start(call, attributes::access),
+            opcode::OPEN => self.start(call, files::open),
+            opcode::FLUSH => self.start(call, files::flush),
+            opcode::RELEASE => self.start(call, files::release),
+            opcode::READ => self.start(call, data::read),
+            opcode::WRITE => self.start(call, data::write),
+            opcode::FSYNC => self.start(call, data::sync),
+            opcode::FSYNCDIR | opcode::SYNCFS => self.start(call, data::sync_all),
+            opcode::FALLOCATE => self.start(call, data::allocate),
+            opcode::LSEEK => self.start(call, data::seek),
+            opcode::OPENDIR => self.start(call, listing::open),
+            opcode::READDIR | opcode::READDIRPLUS => self.start(call, listing::read),
+            opcode::RELEASEDIR => self.start(call, listing::release),
+            opcode::GETXATTR => self.start(call, xattrs::get),
+            opcode::LISTXATTR => self.start(call, xattrs::list),
+            opcode::SETXATTR => self.start(call, xattrs::set),
+            opcode::REMOVEXATTR => self.start(call, xattrs::remove),
+            opcode::GETLK => self.start(call, locks::test),
+            opcode::SETLK | opcode::SETLKW => self.start(call, locks::set),
+            opcode::IOCTL => self.start(call, flags::ioctl),
+            opcode::STATFS => self.start(call, space::statfs),
+            _ => drop(self.refuse(call.header().unique, ENOSYS)),
         }
     }
 
@@ -152,18 +180,25 @@ impl Kernel {
                     self.tree.forget(node, lookups);
                 }
             }
-            _ => match self.waiting.borrow().get(&arguments.take()?) {
-                Some(call) => call.interrupt(self.tree.now()),
-                // The kernel sends it again, unless the call has its answer by then.
-                None if self.relay.may_be_late() => drop(self.refuse(request.header.unique, EAGAIN)),
-                None => {}
-            },
+            _ => {
+                let (unique, waiting) = (arguments.take()?, self.waiting.borrow());
+                match waiting.get(&unique) {
+                    Some(call) => call.interrupt(self.tree.now()),
+                    None if self.tree.parking.interrupt(unique) => {}
+                    // Its task may not have begun. The kernel sends it again, unless the call has its answer by then.
+                    None if self.relay.may_be_late() || self.under_way.get() > waiting.len() => {
+                        self.refuse(request.header.unique, EAGAIN);
+                    }
+                    None => {}
+                }
+            }
         }
         Ok(())
     }
 
-    fn start(self: &Rc<Self>, request: Request, work: impl AsyncFnOnce(&Tree, &Call) -> Outcome + 'static) {
-        let (kernel, call) = (self.clone(), Rc::new(Call::new(request, self.tree.now())));
+    fn start(self: &Rc<Self>, call: Rc<Call>, work: impl AsyncFnOnce(&Tree, &Call) -> Outcome + 'static) {
+        let kernel = self.clone();
+        self.under_way.update(|calls| calls + 1);
         self.tree.env.scheduler().spawn(Class::Foreground, "request", async move {
             let tree = &*kernel.tree;
             let work = pin!(async {
@@ -192,6 +227,7 @@ impl Kernel {
                 )
             });
             kernel.finish(&call, work).await;
+            kernel.under_way.update(|calls| calls - 1);
         });
     }
 
@@ -220,11 +256,15 @@ impl Kernel {
             return;
         }
         self.waiting.borrow_mut().insert(unique, call.clone());
-        let patience = if self.is_silent.get() { self.patience / 10 } else { self.patience };
+        let patience = self.tree.settings.timeout / if self.is_silent.get() { 10 } else { 1 };
         // The root's attributes come from memory after a while.
         let patience = if call.is_stat_of_root() { patience + attributes::ROOT_PATIENCE } else { patience };
         let (outcome, is_heard) =
             match race(work.as_mut(), call.give_up(self.tree.env.clock(), patience)).await {
+                Either::First(Err(PARKED)) => {
+                    self.tree.parking.add(call.request().clone(), call.had_no_locks.get());
+                    (Err(PARKED), false)
+                }
                 Either::First(mut outcome) => {
                     let is_heard = self.send(unique, &mut outcome).await;
                     (outcome, is_heard)

@@ -7,7 +7,7 @@
 //!   further back reads from the beginning again, and skips.
 //! * Attributes are looked up by the request that gives them: the kernel takes them for those of now.
 
-use std::{cell::RefCell, collections::VecDeque, rc::Rc};
+use std::{cell::RefCell, collections::VecDeque, io, rc::Rc};
 
 use daos::{Anchor, Epoch, FsError, fs::Kind};
 use daos_xstream::{Time, join_all};
@@ -18,6 +18,10 @@ use crate::{
     calls::Call,
     errors::{ESTALE, Refused},
     fuse::abi::{Dirent, EntryOut, OpenOut, TransferIn, opcode},
+    handover::{
+        image::ListingImage,
+        tables::{Export, Import},
+    },
     nodes::{Entry, ROOT, SNAPSHOTS, ino_of},
     past,
     tree::Tree,
@@ -29,6 +33,35 @@ const OWN_NAMES: u64 = 2;
 pub enum Listing {
     Folder(Rc<Entry>, RefCell<Window>),
     Snapshots(Vec<(Vec<u8>, Epoch)>),
+}
+
+impl Listing {
+    pub fn image(&self, export: &mut Export) -> ListingImage {
+        match self {
+            Self::Folder(entry, window) => {
+                let Window { first, names, next } = &*window.borrow();
+                let (names, next) =
+                    (names.clone().into(), next.as_ref().map(|next| next.to_bytes().to_vec()));
+                ListingImage::Folder { entry: export.entry(entry), first: *first, names, next }
+            }
+            Self::Snapshots(all) => {
+                ListingImage::Snapshots(all.iter().map(|(name, epoch)| (name.clone(), epoch.0)).collect())
+            }
+        }
+    }
+
+    pub fn restore(image: ListingImage, import: &Import) -> io::Result<Self> {
+        Ok(match image {
+            ListingImage::Folder { entry, first, names, next } => {
+                let window =
+                    Window { first, names: names.into(), next: next.as_deref().map(Anchor::from_bytes) };
+                Self::Folder(import.entry(entry)?.0.clone(), RefCell::new(window))
+            }
+            ListingImage::Snapshots(all) => {
+                Self::Snapshots(all.into_iter().map(|(name, epoch)| (name, Epoch(epoch))).collect())
+            }
+        })
+    }
 }
 
 /// The names of a folder that were fetched and may still be asked for.

@@ -5,9 +5,11 @@
 //! * A process's `fcntl` locks end in `FLUSH`, before `close` returns.
 //! * The locks of a description (`flock`, `F_OFD_SETLK`) end in `RELEASE`, for which `close` does not wait. So a lock call first waits
 //!   for this mount's unlocks under way, and a refused `flock` looks again for a moment, for those of other mounts.
+//! * A handover parks a wait between two attempts, where it has changed nothing.
 
 use std::{
     cell::{Cell, RefCell},
+    io,
     rc::Rc,
     time::Duration,
 };
@@ -19,9 +21,13 @@ use linux_raw_sys::general::{F_RDLCK, F_UNLCK, F_WRLCK};
 use crate::{
     answers::{Outcome, Reply},
     calls::Call,
-    errors::{EAGAIN, EINTR, Refused},
+    errors::{EAGAIN, EINTR, PARKED, Refused},
     files::OpenFile,
     fuse::abi::{LK_FLOCK, Lock, LockIn, opcode},
+    handover::{
+        image::{FileImage, OwnerImage},
+        tables::{Export, Import},
+    },
     tree::Tree,
 };
 
@@ -37,6 +43,16 @@ struct Owner {
     id: u64,
 }
 
+impl Owner {
+    fn image(self) -> OwnerImage {
+        OwnerImage { is_flock: self.kind == LockKind::Flock, id: self.id }
+    }
+
+    fn restore(OwnerImage { is_flock, id }: OwnerImage) -> Self {
+        Self { kind: if is_flock { LockKind::Flock } else { LockKind::Range }, id }
+    }
+}
+
 /// The locks of one inode.
 #[derive(Default)]
 pub struct Locks {
@@ -49,6 +65,15 @@ pub struct Locks {
 impl Locks {
     pub fn owners(&self) -> usize {
         self.owners.borrow().len()
+    }
+
+    pub fn image(&self) -> Vec<(OwnerImage, u64)> {
+        self.owners.borrow().iter().map(|(owner, through)| (owner.image(), *through)).collect()
+    }
+
+    pub fn restore(image: Vec<(OwnerImage, u64)>) -> Self {
+        let owners = image.into_iter().map(|(owner, through)| (Owner::restore(owner), through));
+        Self { owners: RefCell::new(owners.collect()), ending: Cell::new(0) }
     }
 
     fn has(&self, owner: Owner) -> bool {
@@ -66,6 +91,21 @@ pub struct Unlocks {
     done: Notify,
     /// Those for closed descriptors that have failed.
     owed: RefCell<Vec<(Rc<OpenFile>, Owner)>>,
+    /// Those are being made again, without a call.
+    pub are_repeated: Cell<bool>,
+}
+
+impl Unlocks {
+    pub fn image(&self, export: &mut Export) -> Vec<(FileImage, OwnerImage)> {
+        self.owed.borrow().iter().map(|(file, owner)| (file.image(export), owner.image())).collect()
+    }
+
+    pub fn restore(&self, image: Vec<(FileImage, OwnerImage)>, import: &Import) -> io::Result<()> {
+        for (file, owner) in image {
+            self.owed.borrow_mut().push((Rc::new(OpenFile::restore(&file, import)?), Owner::restore(owner)));
+        }
+        Ok(())
+    }
 }
 
 fn parse(call: &Call) -> Result<(LockIn, Owner, FileLock), Refused> {
@@ -101,7 +141,8 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
     let file = OpenFile::get(tree, asked.handle)?;
     let locks = &file.entry.locks;
     settle(tree, &file).await;
-    let had_locks = locks.has(owner);
+    let had_locks = locks.has(owner) && !call.had_no_locks.get();
+    call.had_no_locks.set(!had_locks);
     if asked.lock.kind == F_UNLCK {
         if had_locks {
             unlock(tree, &file, owner, (lock.first, lock.last)).await?;
@@ -145,6 +186,9 @@ async fn acquire(
         let _ = timeout(tree.env.clock(), tree.now() + pause, tree.unlocks.done.notified()).await;
         if call.is_given_up() || waits && call.is_interrupted() {
             return Err(EINTR);
+        }
+        if waits && tree.parking.is_on() {
+            return Err(PARKED);
         }
         pause = (pause * 2).min(PAUSE_LAST);
     }
@@ -199,10 +243,12 @@ async fn end(tree: &Tree, file: &Rc<OpenFile>, owners: &[Owner]) -> Result<(), R
 
 /// Repeats the unlocks that have failed.
 pub async fn end_owed(tree: &Tree) {
+    tree.unlocks.are_repeated.set(true);
     for (file, owner) in tree.unlocks.owed.take() {
         // An owner that has locked again unlocks all when it closes again.
         if !file.entry.locks.has(owner) {
             let _ = end(tree, &file, &[owner]).await;
         }
     }
+    tree.unlocks.are_repeated.set(false);
 }

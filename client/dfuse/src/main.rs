@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! * One thread runs the client all the time, and reads and answers the kernel's requests. It never blocks in the kernel.
+//! * The process that is started is the [`keeper`]. Its child, the server, does the work, and can be replaced under the mount.
+//! * One thread of the server runs the client all the time, and reads and answers the kernel's requests. It never blocks in the kernel.
 //!   Data threads only move bytes for it.
 //! * What a call has acknowledged is on media, unless the mount has `--write-back`. The NFS server gets what it takes for stable.
 //! * The kernel believes names, attributes and pages only as long as the library vouches for them. So every mount sees at once what
@@ -26,7 +27,9 @@ mod files;
 mod flags;
 mod fuse;
 mod handles;
+mod handover;
 mod homes;
+mod keeper;
 mod kernel;
 mod listing;
 mod locks;
@@ -36,6 +39,7 @@ mod mappings;
 mod names;
 mod nfs;
 mod nodes;
+mod orders;
 mod pages;
 mod past;
 mod privileges;
@@ -47,11 +51,12 @@ mod session;
 mod space;
 mod tree;
 mod trust;
+mod upgrade;
 mod xattrs;
 
 use std::process::ExitCode;
 
-use daos_program::output::parse;
+use daos_program::output::{finish, parse};
 
 use crate::{arguments::Dfuse, log::warn};
 
@@ -60,9 +65,17 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(code) => return code,
     };
+    if let Err(failure) = arguments.check_places() {
+        finish("dfuse", arguments.system.json, Err(failure));
+        return ExitCode::from(2);
+    }
+    if arguments.upgrade {
+        return upgrade::upgrade(&arguments.places, arguments.system.json);
+    }
     let outcome = arguments.mount().and_then(|mount| match arguments.foreground || background::is_inside() {
         _ if mount.is_remount => remount::remount(&mount),
-        true => run::run(&arguments, &mount),
+        _ if arguments.serve => run::run(&arguments, &mount),
+        true => keeper::keep(),
         false => background::start(),
     });
     match outcome {

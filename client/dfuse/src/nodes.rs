@@ -28,6 +28,8 @@ use crate::{
     session::{Node, View},
 };
 
+mod image;
+
 /// Number of the root, by FUSE's rules.
 pub const ROOT: u64 = 1;
 /// Number of the folder of snapshots, which has no entry.
@@ -109,8 +111,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn new((number, generation, ino): (u64, u32, u64), kind: Kind, view: &Rc<View>, node: Node) -> Rc<Self> {
-        Rc::new(Self {
+    fn new((number, generation, ino): (u64, u32, u64), kind: Kind, view: &Rc<View>, node: Node) -> Self {
+        Self {
             number,
             generation,
             ino,
@@ -129,7 +131,7 @@ impl Entry {
             node: RefCell::new(node),
             place: RefCell::default(),
             lookups: Cell::new(0),
-        })
+        }
     }
 
     pub fn node(&self) -> Node {
@@ -195,7 +197,7 @@ impl Nodes {
     pub fn set_root(&self, top: &Rc<View>) {
         self.entries
             .borrow_mut()
-            .insert(ROOT, Entry::new((ROOT, 0, ROOT), Kind::Directory, top, top.fs.root()));
+            .insert(ROOT, Rc::new(Entry::new((ROOT, 0, ROOT), Kind::Directory, top, top.fs.root())));
     }
 
     /// How many there are, how many of them are open, and how many owners may have locks.
@@ -234,7 +236,8 @@ impl Nodes {
                 true => (lasting, lasting_generation(view, node.object())),
                 false => (self.next_number.replace(self.next_number.get() + 1), self.generation),
             };
-            let entry = Entry::new((number, generation, ino_of(view, inode)), inode.kind(), view, node);
+            let entry =
+                Rc::new(Entry::new((number, generation, ino_of(view, inode)), inode.kind(), view, node));
             self.entries.borrow_mut().insert(number, entry.clone());
             entry
         };

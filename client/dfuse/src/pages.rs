@@ -17,6 +17,7 @@ use rustix::fs::OFlags;
 use crate::{
     answers,
     fuse::abi::{AttrOut, FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, FOPEN_PARALLEL_DIRECT_WRITES, feature},
+    handover::image::PagesImage,
     nodes::Entry,
     tree::Tree,
 };
@@ -75,6 +76,29 @@ impl Pages {
     pub fn close(&self, opened_with: OFlags, flags: u32) {
         self.mappers.update(|mappers| mappers - u32::from(opened_with.contains(OFlags::RDWR)));
         self.readers.update(|readers| readers - u32::from(flags & FOPEN_DIRECT_IO == 0));
+    }
+
+    pub fn image(&self) -> PagesImage {
+        PagesImage {
+            was_open: self.cached.get() != Cached::Nothing,
+            readers: self.readers.get(),
+            mappers: self.mappers.get(),
+            was_filled: self.was_filled.get(),
+            size: self.size.get().0,
+            shift: self.shift.get(),
+        }
+    }
+
+    /// The data versions of another process mean nothing here.
+    pub fn restore(image: &PagesImage, now: Time) -> Self {
+        Self {
+            cached: Cell::new(if image.was_open { Cached::Unknown } else { Cached::Nothing }),
+            readers: Cell::new(image.readers),
+            mappers: Cell::new(image.mappers),
+            was_filled: Cell::new(image.was_filled),
+            size: Cell::new((image.size, now)),
+            shift: Cell::new(image.shift),
+        }
     }
 
     fn are_current(&self, seen: &Seen) -> bool {

@@ -38,6 +38,11 @@ impl Regrowth {
         self.until.set(now + REGROWTH_FOR);
     }
 
+    /// The size to which the file may grow back at this time.
+    pub fn size(&self, is_open: bool, now: Time) -> u64 {
+        if is_open || now <= self.until.get() { self.size.get() } else { 0 }
+    }
+
     /// Forgets an old cut. Called only while the file is not open, so a slow writer keeps its room.
     pub fn expire(&self, now: Time) {
         if now > self.until.get() {

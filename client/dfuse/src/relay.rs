@@ -49,6 +49,8 @@ pub struct Relay {
     reading: Cell<Reading>,
     /// For each data thread, whether it has a read to report.
     readers: RefCell<Vec<bool>>,
+    /// Otherwise the main thread reads, whatever comes.
+    allows_readers: Cell<bool>,
     /// The thread that has written the last answer.
     writer: Cell<u32>,
 }
@@ -61,6 +63,7 @@ impl Relay {
             client,
             reading: Cell::new(Reading::MainThread),
             readers,
+            allows_readers: Cell::new(true),
             writer,
         })
     }
@@ -76,6 +79,21 @@ impl Relay {
     /// Whether a request may be on its way from the kernel to its task, or its answer on the way back.
     pub fn may_be_late(&self) -> bool {
         self.threads() > 0
+    }
+
+    /// Lets data threads read the device, or takes that back from them.
+    pub fn allow_readers(&self, allows: bool) {
+        self.allows_readers.set(allows);
+        let have_read = matches!(self.reading.get(), Reading::DataThreads { .. });
+        if !allows && have_read && watch(self.client.env(), &self.device).is_ok() {
+            self.reading.set(Reading::MainThread);
+            self.stop_readers();
+        }
+    }
+
+    /// Whether no request is read unless the client runs.
+    pub fn has_no_readers(&self) -> bool {
+        self.reading.get() == Reading::MainThread && !self.readers.borrow().contains(&true)
     }
 
     /// Answers a read. Fails if the kernel no longer waits for it.
@@ -117,7 +135,9 @@ impl Relay {
         let next = match (before, &received) {
             (Reading::Ended, Ok(Received::Request(_))) => Reading::Ended,
             (Reading::Ended, _) => return,
-            (_, Ok(Received::Request(request))) if is_large_write(request) && self.threads() > 0 => {
+            (_, Ok(Received::Request(request)))
+                if is_large_write(request) && self.threads() > 0 && self.allows_readers.get() =>
+            {
                 Reading::DataThreads { others: 0 }
             }
             (Reading::DataThreads { others: OTHER_REQUESTS_MAX }, Ok(Received::Request(_))) => {

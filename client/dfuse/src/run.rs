@@ -1,35 +1,35 @@
-//! A mount from its beginning to its end.
+//! A server from its beginning to the end of its mount.
 
 use std::{
     env, fs, io,
     os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    process::{self, ExitCode},
+    path::Path,
+    process::ExitCode,
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
     thread,
     time::{Duration, Instant},
 };
 
 use daos::{Client, DataThreads, FabricChoice, System};
 use daos_program::output::Failure;
-use daos_xstream::{Class, Clock, Env, Spawn, join_all, spawn_joined, timeout};
-use signal_hook::{
-    consts::{SIGHUP, SIGINT, SIGTERM},
-    iterator::Signals,
-};
+use daos_xstream::{Class, Clock, Either, Env, Spawn, join_all, race, spawn_joined, timeout};
+use signal_hook::iterator::Signals;
 
 use crate::{
     arguments::{Dfuse, Mount},
     background, files,
     fuse::{self, Device, Features, Invalidator, abi::feature, mounting},
+    handover::{giving, taking},
     homes,
+    keeper::{
+        END_SIGNALS,
+        link::{Order, Report},
+        program::as_typed,
+    },
     kernel::Kernel,
     locks,
     log::warn,
+    orders::{Orders, RELEASE},
     relay::Relay,
     session::Session,
     tree::Tree,
@@ -50,17 +50,51 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 /// For tests: with this variable set, files go through the page cache as they do before Linux 6.6.
 const OLD_KERNEL: &str = "DFUSE_OLD_KERNEL";
 
-/// Mounts, serves until the mount ends, and cleans up.
+/// Mounts or takes a mount over, serves until the mount ends, and cleans up.
 pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
+    let orders = Rc::new(Orders::attach()?);
+    let kernel = match orders.wait().0 {
+        Order::Prepare => match succeed(arguments, mount, &orders) {
+            Ok(kernel) => kernel,
+            Err(Failure { message, .. }) => {
+                orders.report(&Report::Failed { reason: message })?;
+                return Ok(ExitCode::FAILURE);
+            }
+        },
+        _ => begin(arguments, mount, &orders)?,
+    };
+    let (client, scheduler) = (kernel.tree.client.clone(), kernel.tree.env.scheduler());
+    scheduler.spawn(
+        Class::Background,
+        "keep buffers",
+        keep_buffers(kernel.relay.clone(), client.env().clone()),
+    );
+    scheduler.spawn(Class::Foreground, "hello", say_hello(kernel.clone()));
+    let ended = loop {
+        match client.block_on(race(kernel.unmounted(), orders.next())) {
+            Either::First(ended) => break ended,
+            Either::Second(Order::Pause { attempt, versions }) => {
+                giving::give(&kernel, &orders, attempt, &versions)
+            }
+            Either::Second(_) => {}
+        }
+    };
+    let _ = orders.report(&Report::Unmounted);
+    client.block_on(finish(kernel.clone(), kernel.tree.clone()))?;
+    ended?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The beginning of the first server.
+fn begin(arguments: &Dfuse, mount: &Mount, orders: &Orders) -> Result<Rc<Kernel>, Failure> {
     unless_mounted(&mount.mountpoint)?;
     let mount = &Mount { residents: homes::residents(mount)?, ..mount.clone() };
     let (place, client) = (fs::canonicalize(&mount.mountpoint)?, connect(arguments, mount)?);
-    client.use_data_threads(mount.data_threads.map_or_else(DataThreads::from_environment, Ok)?);
     let session = client.block_on(Session::open(&client, mount))?;
     if mount.is_for_all {
         client.block_on(trust::warn_of_others(&session.container, mount));
     }
-    let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
+    let signals = Signals::new(END_SIGNALS)?;
     let (device, features, invalidator) = match attach_alone(mount, &place) {
         Ok(attached) => attached,
         Err(failure) => {
@@ -68,26 +102,23 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
             return Err(failure);
         }
     };
-    let is_mounted = Arc::new(AtomicBool::new(true));
-    unmount_on_signal(signals, place, is_mounted.clone())?;
-    let tree = Rc::new(Tree::new(client.clone(), session, mount.clone(), features, invalidator));
-    let relay = Relay::new(device, client.clone());
-    tree.env.scheduler().spawn(
-        Class::Background,
-        "keep buffers",
-        keep_buffers(relay.clone(), tree.env.clone()),
-    );
-    let kernel = Kernel::serve(relay, tree.clone(), mount.timeout)?;
-    tree.env.scheduler().spawn(Class::Foreground, "hello", say_hello(tree.clone(), is_mounted.clone()));
+    orders.pass_on(signals)?;
+    let kernel =
+        Kernel::serve(device, Rc::new(Tree::new(client, session, mount.clone(), features, invalidator)))?;
+    let (device, release) = (mounting::device_at(&place).unwrap_or_default(), RELEASE.to_owned());
     if background::is_inside() {
-        // Who has started this may have gone already.
-        let _ = background::mounted();
+        background::detach()?;
     }
-    let ended = client.block_on(kernel.unmounted());
-    is_mounted.store(false, Ordering::Relaxed);
-    client.block_on(finish(kernel, tree))?;
-    ended?;
-    Ok(ExitCode::SUCCESS)
+    orders.report(&Report::Mounted { place: place.into(), device, release })?;
+    Ok(kernel)
+}
+
+/// The beginning of a later one.
+fn succeed(arguments: &Dfuse, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Kernel>, Failure> {
+    orders.pass_on(Signals::new(END_SIGNALS)?)?;
+    // It does not wait for an engine that may come later.
+    let client = connect(arguments, &Mount { is_from_table: false, ..mount.clone() })?;
+    taking::take(&client, mount, orders)
 }
 
 /// A second mount in the same place would hide the first, and who ends it would find that one.
@@ -124,20 +155,25 @@ fn unless_mounted(place: &Path) -> Result<(), Failure> {
 
 fn connect(arguments: &Dfuse, mount: &Mount) -> Result<Client, Failure> {
     let named = arguments.system.dir.as_deref().or(arguments.system.agent_file.as_deref());
+    let named = mount.directory.as_deref().or(named).map(as_typed);
     daos::set_warning_handler(|text| warn(&format!("dfuse: {text}")));
     let config = daos::client_config(Some(mount.timeout))?;
     #[allow(clippy::disallowed_methods, reason = "the mount lives in the real world")]
     let begun = Instant::now();
     let may_come = mount.is_from_table && mount.directory.as_ref().is_none_or(|folder| folder.is_dir());
     loop {
-        let found = System::find(mount.directory.as_deref().or(named));
+        let found = System::find(named.as_deref());
         match found.and_then(|system| Client::connect_with(&system, FabricChoice::Nearest, config.clone())) {
             // When the machine starts, the engine may come later.
             Err(_) if may_come && begun.elapsed() < mount.timeout => {
                 #[allow(clippy::disallowed_methods, reason = "nothing else happens here yet")]
                 thread::sleep(LOOK_EVERY);
             }
-            client => return Ok(client?),
+            client => {
+                let client = client?;
+                client.use_data_threads(mount.data_threads.map_or_else(DataThreads::from_environment, Ok)?);
+                return Ok(client);
+            }
         }
     }
 }
@@ -199,24 +235,6 @@ fn attach(mount: &Mount, place: &Path) -> io::Result<(Device, Features, Invalida
     attached.inspect_err(|_| drop(mounting::unmount(place)))
 }
 
-/// The first signal unmounts. The second one ends the process, although files are open or changes are not stored.
-fn unmount_on_signal(mut signals: Signals, place: PathBuf, is_mounted: Arc<AtomicBool>) -> io::Result<()> {
-    let wait = move || {
-        for (count, _) in signals.forever().enumerate() {
-            if count > 0 {
-                process::exit(1);
-            }
-            // Otherwise the place may have another mount by now.
-            if is_mounted.load(Ordering::Relaxed)
-                && let Err(error) = mounting::unmount(&place)
-            {
-                warn(&format!("dfuse: cannot unmount: {error}"));
-            }
-        }
-    };
-    thread::Builder::new().name("signals".to_owned()).spawn(wait).map(drop)
-}
-
 /// Keeps the memory of large requests and of reading ahead while they go on, because fresh memory costs more than filling it.
 async fn keep_buffers(relay: Rc<Relay>, env: daos::ClientEnv) {
     const KEPT_BYTES: usize = 240 << 20;
@@ -230,17 +248,17 @@ async fn keep_buffers(relay: Rc<Relay>, env: daos::ClientEnv) {
 }
 
 /// Tells the services that the mount lives. Otherwise they would close its handle, some time after a restart of the engine.
-async fn say_hello(tree: Rc<Tree>, is_mounted: Arc<AtomicBool>) {
-    let clock = tree.env.clock();
+async fn say_hello(kernel: Rc<Kernel>) {
+    let (tree, clock) = (&kernel.tree, kernel.tree.env.clock());
     loop {
         clock.sleep_until(clock.now() + HELLO_EVERY).await;
-        if !is_mounted.load(Ordering::Relaxed) {
+        if kernel.has_ended() {
             return;
         }
         // The next call that needs an engine hears of trouble.
         let session = tree.session();
         if let Ok(Ok(_)) = timeout(clock, clock.now() + HELLO_MAX, session.container.epochs()).await {
-            locks::end_owed(&tree).await;
+            locks::end_owed(tree).await;
         }
     }
 }

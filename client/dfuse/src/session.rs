@@ -127,10 +127,32 @@ impl Session {
             Some(Moment::Snapshot(name)) => container.mount_at(epoch_of(&container, name).await?).await?,
             Some(Moment::Time(time)) => container.mount_at(epoch_at(&container, time).await?).await?,
         };
+        Ok(Self::new(container, fs, (!mount.is_read_only).then_some(mount)))
+    }
+
+    /// Goes on with the handles of another process, whose root has shown `epoch`.
+    pub async fn inherit(
+        container: Container,
+        epoch: Option<Epoch>,
+        writer: Option<&Mount>,
+    ) -> Result<Self, Failure> {
+        let fs = match epoch {
+            Some(epoch) => container.mount_at(epoch).await?,
+            None => container.mount().await?,
+        };
+        Ok(Self::new(container, fs, writer))
+    }
+
+    fn new(container: Container, fs: Fs<Objects<ClientEnv>>, writer: Option<&Mount>) -> Self {
+        let (pool, watch) = (container.pool(), Watch::new(&fs));
         let meter = Rc::new(Meter::new(pool.clone(), container.clone()));
-        let watch = Watch::new(&fs);
-        let top = View::new(fs, (!mount.is_read_only).then_some(mount), &meter, None);
-        Ok(Self { pool: pool.clone(), container, meter, watch, top, snapshots: RefCell::default() })
+        let top = View::new(fs, writer, &meter, None);
+        Self { pool, container, meter, watch, top, snapshots: RefCell::default() }
+    }
+
+    /// A view that shows nothing yet, for the stale nodes of another process.
+    pub fn spare_view(&self) -> Rc<View> {
+        View::new(self.top.files.clone(), None, &self.meter, None)
     }
 
     pub fn is_lost(&self) -> bool {

@@ -18,12 +18,14 @@ use crate::{
     files::{OpenFile, Retries},
     fuse::{Features, Invalidator},
     handles::Handles,
+    handover::parking::Parking,
     listing::Listing,
     locks::Unlocks,
     log::warn,
     mappings::Transfers,
     nfs::ServerThreads,
     nodes::Nodes,
+    orders::RELEASE,
     session::Session,
 };
 
@@ -47,6 +49,9 @@ pub struct Tree {
     pub root_seen: RefCell<Option<Seen>>,
     /// An evicted session had gathered changes, and no sync has reported that yet.
     pub has_lost_changes: Cell<bool>,
+    pub parking: Parking,
+    /// How many servers the mount has had before this one.
+    pub handovers: u64,
     pub client: Client,
     session: RefCell<Rc<Session>>,
     reconnecting: Rc<Semaphore>,
@@ -75,6 +80,8 @@ impl Tree {
             retries: Retries::default(),
             root_seen: RefCell::default(),
             has_lost_changes: Cell::new(false),
+            parking: Parking::default(),
+            handovers: 0,
             client,
             session: RefCell::new(Rc::new(session)),
             reconnecting: Semaphore::new(1),
@@ -130,6 +137,7 @@ impl Tree {
             "open_folders": self.listings.all().len(), "locks": locks, "scans_for_handles": self.exports.full_scans.get(),
             "is_alone": matches!(right, Ok(Ok(lent)) if !lent.is_zero()),
             "read_only": session.top.is_read_only, "write_back": self.settings.writes_back, "leases": counts.leases, "gathered_bytes": counts.gathered_bytes,
+            "pid": std::process::id(), "release": RELEASE, "handovers": self.handovers,
         });
         state.to_string().into_bytes()
     }

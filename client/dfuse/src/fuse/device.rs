@@ -124,9 +124,7 @@ impl Device {
             Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(Received::End),
             Err(error) => return Err(error.into()),
         };
-        let (header, _) = InHeader::read_from_prefix(&bytes)
-            .map_err(|_| io::Error::other("the kernel sent a request without a header"))?;
-        Ok(Received::Request(Request { header, bytes }))
+        Request::new(bytes).map(Received::Request)
     }
 
     /// Answers a request with a body in parts. Fails if the kernel no longer waits for it.
@@ -160,12 +158,24 @@ pub(super) fn send(device: BorrowedFd<'_>, unique: u64, error: i32, body: &[u8])
 }
 
 /// One request of the kernel.
+#[derive(Clone)]
 pub struct Request {
     pub header: InHeader,
     bytes: Bytes,
 }
 
 impl Request {
+    pub fn new(bytes: Bytes) -> io::Result<Self> {
+        let (header, _) = InHeader::read_from_prefix(&bytes)
+            .map_err(|_| io::Error::other("the kernel sent a request without a header"))?;
+        Ok(Self { header, bytes })
+    }
+
+    /// With its header.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     pub fn arguments(&self) -> Arguments<'_> {
         Arguments(&self.bytes[size_of::<InHeader>()..])
     }

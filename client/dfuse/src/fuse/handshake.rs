@@ -19,7 +19,7 @@ const BACKGROUND_MAX: u16 = 256;
 
 /// The features that both sides have.
 #[derive(Clone, Copy, Debug)]
-pub struct Features(u64);
+pub struct Features(pub u64);
 
 impl Features {
     pub fn has(self, feature: u64) -> bool {

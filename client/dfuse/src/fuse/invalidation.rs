@@ -10,7 +10,7 @@ use std::{
     os::fd::AsFd,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
         mpsc::{Sender, channel},
     },
     task::Poll,
@@ -34,7 +34,10 @@ pub struct Invalidator {
 }
 
 #[derive(Clone)]
-struct Queue(Sender<Arc<Job>>);
+struct Queue {
+    jobs: Sender<Arc<Job>>,
+    unfinished: Arc<AtomicUsize>,
+}
 
 struct Job {
     message: InvalInode,
@@ -45,6 +48,11 @@ struct Job {
 impl Invalidator {
     pub fn start(device: &Device) -> io::Result<Self> {
         Ok(Self { pages: Queue::start(device)?, attributes: Queue::start(device)? })
+    }
+
+    /// Whether the kernel has yet to drop something.
+    pub fn is_busy(&self) -> bool {
+        [&self.pages, &self.attributes].iter().any(|queue| queue.unfinished.load(Ordering::Acquire) > 0)
     }
 
     /// Returns when the kernel has dropped the attributes of a node.
@@ -68,20 +76,24 @@ impl Invalidator {
 impl Queue {
     fn start(device: &Device) -> io::Result<Self> {
         let (device, (sender, jobs)) = (device.as_fd().try_clone_to_owned()?, channel::<Arc<Job>>());
+        let unfinished = Arc::new(AtomicUsize::new(0));
+        let queue = Self { jobs: sender, unfinished: unfinished.clone() };
         thread::Builder::new().name("invalidation".to_owned()).spawn(move || {
             for job in jobs {
                 // An error means that the kernel has forgotten the node or the mount, and its cache with it.
                 let _ = send(device.as_fd(), 0, NOTIFY_INVAL_INODE, job.message.as_bytes());
+                unfinished.fetch_sub(1, Ordering::Release);
                 job.is_done.store(true, Ordering::Release);
                 job.waker.wake();
             }
         })?;
-        Ok(Self(sender))
+        Ok(queue)
     }
 
     async fn run(&self, message: InvalInode) {
         let job = Arc::new(Job { message, is_done: AtomicBool::new(false), waker: AtomicWaker::new() });
-        self.0.send(job.clone()).expect("the thread lives as long as the sender");
+        self.unfinished.fetch_add(1, Ordering::Relaxed);
+        self.jobs.send(job.clone()).expect("the thread lives as long as the sender");
         poll_fn(|context| {
             job.waker.register(context.waker());
             if job.is_done.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }

@@ -44,14 +44,18 @@ pub fn mount(place: &Path, options: &Options<'_>) -> io::Result<OwnedFd> {
 
 /// Has the kernel read ahead in the largest requests. The answer to `INIT` can only lower its 128 KiB, so this follows it. It takes root.
 pub fn widen_read_ahead(place: &Path) -> io::Result<()> {
-    // Without these flags the kernel would ask the mount, which does not serve yet.
-    let root = statx(CWD, place, AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT, StatxFlags::empty())?;
-    let setting = format!("/sys/class/bdi/{}:{}/read_ahead_kb", root.stx_dev_major, root.stx_dev_minor);
+    let device = device_at(place)?;
     // If the mount has gone already, this is the folder below. A disk's setting must stay.
-    if root.stx_dev_major == 0 {
-        fs::write(setting, (TRANSFER_BYTES_MAX >> 10).to_string())?;
+    if device.starts_with("0:") {
+        fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), (TRANSFER_BYTES_MAX >> 10).to_string())?;
     }
     Ok(())
+}
+
+/// `MAJOR:MINOR` of the file system at a place. The mount is not asked, so it need not serve.
+pub fn device_at(place: &Path) -> io::Result<String> {
+    let root = statx(CWD, place, AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT, StatxFlags::empty())?;
+    Ok(format!("{}:{}", root.stx_dev_major, root.stx_dev_minor))
 }
 
 /// Takes the mount out of the tree. It ends when its last file is closed.
