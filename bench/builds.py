@@ -43,13 +43,14 @@ def check_out(commit: str, tree: Path, repository: Path = REPOSITORY) -> None:
 
 
 def tree_of(build: str) -> Path:
-    """A clone at this commit."""
+    """A clone at this commit, with the packages that it needs to build."""
     parse = ["git", "rev-parse", "--quiet", "--verify", "--end-of-options", f"{build}^{{commit}}"]
     commit = subprocess.run(parse, cwd=REPOSITORY, capture_output=True, text=True, check=False).stdout.strip()
     if not commit:
         fail(f"{build!r} is neither a folder nor a commit of this clone")
     tree = REPOSITORY / "target/against" / commit[:12]
     check_out(commit, tree)
+    run("scripts/install.sh", folder=tree)
     return tree
 
 

@@ -40,9 +40,9 @@ def wrap(folder, program, script):
         ("real \"$@\" | sed 's/-r, --read-only/    --read-only/'", ["dfuse: flag -r"]),
         ("real \"$@\" | sed 's/default: 60/default: 30/; s/DAOS_DIR/DIR/; s/.alias: --snap.//'", ["60", "DAOS_DIR", "--snap"]),
         ("real \"$@\" | sed 's/^Usage: dfuse/& --key <KEY>/'", ["new requirement: dfuse: requires --key"]),
-        ("real \"$@\" | sed 's/^  <PLACE>.*/&\\n  <MORE>  More/'", ["new requirement: dfuse: requires argument 2"]),
+        ("real \"$@\" | sed 's/^  .PLACE.*/&\\n  <MORE>  More/'", ["new requirement: dfuse: requires argument 2"]),
         ('real "${@/--disable-caching/--gone}"', ["flag --disable-caching"]),
-        ("real \"$@\" | sed 's/^Options:/&\\n      --new <NEW>  New/; s/^  <PLACE>.*/&\\n  [MORE]  More/'", []),
+        ("real \"$@\" | sed 's/^Options:/&\\n      --new <NEW>  New/; s/^  .PLACE.*/&\\n  [MORE]  More/'", []),
     ],
 )
 def test_flags(folder, script, noticed):
