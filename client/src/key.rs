@@ -96,7 +96,10 @@ fn endpoint_toward(
 
 fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<UserKey, DaosError> {
     let local: Vec<Address> = system.engines().into_iter().flatten().filter(is_local).collect();
-    let (other, begun, mut rounds) = (LazyCell::new(|| without_engine(system, clock)), clock.now(), 0);
+    // Also where an engine gives the key, its user hears of a file that others can read.
+    let from_file = read(system);
+    let (other, begun, mut rounds) =
+        (LazyCell::new(|| without_engine(system, from_file, clock)), clock.now(), 0);
     loop {
         let mut silent = Vec::new();
         for address in &local {
@@ -124,8 +127,11 @@ fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<Us
 }
 
 /// The user's file unless it has expired, or else what the agent gives.
-fn without_engine(system: &System, clock: &ClientClock) -> Result<UserKey, DaosError> {
-    let from_file = read(system);
+fn without_engine(
+    system: &System,
+    from_file: Result<UserKey, DaosError>,
+    clock: &ClientClock,
+) -> Result<UserKey, DaosError> {
     let is_missing = match &from_file {
         Ok(key) => (1..=clock.wall().0 / 1_000_000_000).contains(&key.who().expires),
         Err(error) => matches!(error, DaosError::NoKey { .. }),
