@@ -30,6 +30,8 @@ from nodes import ComputeNode
 JOB, OTHER = 41001, 41002
 CLIENTS_PER_PROCESS = 500
 IDLE_SECONDS = 12
+# A client counts as idle, and pings at the lower rate, this long after its last request.
+BUSY_SECONDS = 6
 OWN_NETWORK = 'ip link set lo up; echo 2048 65535 >/proc/sys/net/ipv4/ip_local_port_range; exec "$@"'
 
 
@@ -86,6 +88,7 @@ def measure(stack: ExitStack, programs: Path, clients: int, libfabric: Path | No
     resident, kernel = kib(f"/proc/{engine}/status", "VmRSS"), kib("/proc/meminfo", "Slab")
     descriptors = len(os.listdir(f"/proc/{engine}/fd"))
     figures: dict[str, object] = {"clients": clients, "first storm": storm(processes, node)}
+    time.sleep(BUSY_SECONDS)
     used = process_seconds(engine)
     time.sleep(IDLE_SECONDS)
     figures["idle load of the engine, cores"] = (process_seconds(engine) - used) / IDLE_SECONDS
@@ -100,7 +103,7 @@ def measure(stack: ExitStack, programs: Path, clients: int, libfabric: Path | No
     for process in processes:
         process.kill()
     time.sleep(IDLE_SECONDS / 2)
-    figures["events after the kill of all clients"] = cluster.json("dmg", "system", "events") != events
+    assert cluster.json("dmg", "system", "events") == events, cluster.run("dmg", "system", "events").stdout
     return figures
 
 

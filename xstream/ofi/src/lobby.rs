@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! * Hosts take turns, and so do the callers of a host. So an engine waits for one caller of each host at most.
+//! * Hosts take turns, and so do the callers of a host. So an engine waits for one caller of each other host, and for those of its own.
 //! * A caller that has stopped saying hello is not answered. It would hold a place until its time is up.
 //! * Its size is bounded, and so is the work of each call.
 

@@ -120,7 +120,7 @@ impl Inner {
             return;
         };
         if let Message::Hello(stranger) = message {
-            self.hello(state, &stranger);
+            self.hear_hello(state, &stranger);
             return;
         }
         let now = state.now;
@@ -175,10 +175,14 @@ impl Inner {
         }
     }
 
+    fn hear_hello(&self, state: &mut State, stranger: &Stranger<'_>) {
+        self.hello(state, stranger, state.lobby.is_empty());
+    }
+
     /// Somebody introduces itself. All that it gets is an answer to the address that it claims; who can read that is a
-    /// peer.
+    /// peer. Unless it `is_next`, a new caller waits in the lobby.
     #[cold]
-    fn hello(&self, state: &mut State, stranger: &Stranger<'_>) {
+    fn hello(&self, state: &mut State, stranger: &Stranger<'_>, is_next: bool) {
         if stranger.reply_token == 0 || !self.is_plausible(stranger.name) {
             state.counters.garbage_received += 1;
             return;
@@ -201,7 +205,7 @@ impl Inner {
                 return;
             }
         }
-        if !self.has_place(state) || !self.has_place_for(&state.peers, host) {
+        if !is_next || !self.has_place(state) || !self.has_place_for(&state.peers, host) {
             state.counters.peers_refused += 1;
             return state.lobby.enter(host, stranger.name, stranger.reply_token, now);
         }
@@ -242,7 +246,7 @@ impl Inner {
             }
             let next = state.lobby.next(state.now, |host| self.has_place_for(&state.peers, host));
             let Some((name, reply_token)) = next else { return };
-            self.hello(state, &Stranger { reply_token, name: &name });
+            self.hello(state, &Stranger { reply_token, name: &name }, true);
         }
     }
 
@@ -280,5 +284,35 @@ impl Inner {
             Some(destination) => Ok(destination),
             None => self.port.insert(name),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use daos_xstream::SplitMix64;
+
+    use super::*;
+    use crate::OfiConfig;
+
+    #[test]
+    fn a_free_place_goes_to_the_caller_that_has_waited() {
+        let config =
+            OfiConfig { strangers_max: 1, ..OfiConfig::server("tcp://127.0.0.1:0".parse().unwrap()) };
+        let server = Inner::open(config, Box::new(|| Time(0)), Box::new(SplitMix64::new(1))).unwrap();
+        let mut callers = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        callers.sort_by_key(|caller| caller.local_addr().unwrap());
+        let [first, waiting, late] =
+            callers.each_ref().map(|caller| address::to_bytes(caller.local_addr().unwrap()));
+        let state = &mut *server.state.borrow_mut();
+        let hello = |state: &mut State, name| server.hear_hello(state, &Stranger { reply_token: 1, name });
+        hello(state, &first);
+        hello(state, &waiting);
+        let id = state.peers.by_name(&first).unwrap();
+        server.close_peer(state, id, false, false);
+        hello(state, &late);
+        server.call_next(state);
+        assert!(state.peers.by_name(&waiting).is_some() && state.peers.by_name(&late).is_none());
     }
 }

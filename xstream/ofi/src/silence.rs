@@ -19,8 +19,9 @@ use std::{net::SocketAddr, os::fd::RawFd, time::Duration};
 
 use daos_xstream::Time;
 
-use crate::raw::sockets::{
-    Accepted, Descriptor, descriptor_limit, descriptor_slots, end, keeping_errno, look_at,
+use crate::{
+    raw::sockets::{Accepted, Descriptor, descriptor_limit, descriptor_slots, end, keeping_errno, look_at},
+    timers::LOBBY_PATIENCE,
 };
 
 /// Bytes of the shortest word that libfabric's tcp provider begins a connection with.
@@ -54,11 +55,22 @@ pub(crate) struct Silence {
     open: u64,
     /// Nothing that has spoken is ended earlier: the endpoint was not there to ask.
     absent_until: Time,
+    /// Callers wait in the lobby. Nothing was sent to them yet.
+    pub(crate) has_lobby: bool,
 }
 
 impl Silence {
     pub(crate) fn new(patience: Patience) -> Self {
-        Self { patience, next: 0, slots: 0, limit: u64::MAX, met: 0, open: 0, absent_until: Time(0) }
+        Self {
+            patience,
+            next: 0,
+            slots: 0,
+            limit: u64::MAX,
+            met: 0,
+            open: 0,
+            absent_until: Time(0),
+            has_lobby: false,
+        }
     }
 
     /// The endpoint was not polled for a while.
@@ -113,6 +125,7 @@ impl Silence {
         let open = self.open.max(self.met);
         let patience = match self.limit {
             limit if open >= limit / 4 * 3 => Duration::ZERO,
+            _ if self.has_lobby => self.patience.before_first_word * LOBBY_PATIENCE,
             limit if open >= limit / 2 => self.patience.before_first_word / 10,
             _ => self.patience.before_first_word,
         };
@@ -160,6 +173,16 @@ mod tests {
             assert!(!silence.is_too_silent(connection(8, 44_999), now));
             assert!(silence.is_too_silent(connection(8, 45_000), now));
         }
+    }
+
+    #[test]
+    fn callers_in_the_lobby_keep_their_connections_while_descriptors_last() {
+        let now = Time(1 << 40);
+        let waited =
+            |milliseconds| Accepted { segments_sent: GREETING_SEGMENTS, ..connection(100, milliseconds) };
+        let [half, most] = [500, 750].map(|open| Silence { has_lobby: true, ..silence(open, 1000) });
+        assert!(!half.is_too_silent(waited(14_999), now) && half.is_too_silent(waited(15_000), now));
+        assert!(most.is_too_silent(waited(0), now));
     }
 
     #[test]

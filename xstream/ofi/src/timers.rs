@@ -1,6 +1,6 @@
 //! What happens because time passes: keep-alive, deadlines, repeated introductions.
 
-use std::time::Duration;
+use std::{sync::Once, time::Duration};
 
 use daos_xstream::{Sink, Time};
 
@@ -8,6 +8,7 @@ use crate::{
     Place,
     inner::{Inner, State},
     peers::{Owed, Peer, Stage},
+    raw::tcp_walks_connections,
     transfers::Phase,
 };
 
@@ -25,9 +26,22 @@ const HELLO_AGAIN: Duration = Duration::from_millis(500);
 /// The same after two have arrived. Thousands of callers in a lobby would otherwise keep their server busy.
 pub(crate) const HELLO_IN_LOBBY: Duration = Duration::from_secs(2);
 /// A client waits so many times longer for a server that has accepted its connection.
-const LOBBY_PATIENCE: u32 = 3;
+pub(crate) const LOBBY_PATIENCE: u32 = 3;
 /// How soon to look again when libfabric has no room, or no connection yet.
 const RETRY: Duration = Duration::from_millis(1);
+/// What a `tcp` provider that walks its connections is known to carry.
+const WALKED_PEERS_MAX: usize = 4000;
+
+fn warn_of_old_tcp() {
+    static WARNING: Once = Once::new();
+    if tcp_walks_connections() {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "a target has over {WALKED_PEERS_MAX} connections, which slows this version of libfabric: run the engine with libfabric 2 (docs/jobs.md)"
+            );
+        });
+    }
+}
 
 impl Inner {
     /// What a poll does before it looks for completions. Returns how many things happened.
@@ -107,11 +121,15 @@ impl Inner {
             if absent > Duration::ZERO {
                 silence.was_absent(now);
             }
+            silence.has_lobby = !state.lobby.is_empty();
             let ended = silence.look(*own, now, passed);
             if ended > 0 {
                 tracing::debug!(ended, "connections that say nothing were ended");
             }
             state.counters.silent_ended += ended;
+            if state.peers.count() > WALKED_PEERS_MAX {
+                warn_of_old_tcp();
+            }
         }
         let (mut lost, mut callers, mut silent) = (Vec::new(), Vec::new(), Vec::new());
         let ends_silent_connections = state.silence.is_some();
@@ -187,7 +205,7 @@ impl Inner {
                 // It was not asked during the further time.
                 peer.heard = peer.heard + now.since(peer.heard).saturating_sub(usual).min(usual);
             }
-            peer.busy_until = now + 2 * usual;
+            peer.busy_until = now + 2 * usual + self.config.keep_alive_timeout;
         }
         if now < peer.busy_until { usual } else { 2 * usual }
     }
@@ -243,6 +261,7 @@ impl Inner {
         }
         let walking = state.silence.as_ref().is_some_and(|(_, silence)| silence.is_walking());
         if walking
+            || !state.lobby.is_empty()
             || state.peers.count() > PEERS_PER_TICK
             || state.transfers.count() > 0
             || state.peers.introducing() > 0

@@ -7,35 +7,56 @@
 //! # Invariants
 //!
 //! * No event is lost. The provider's descriptors are level-triggered, so the next poll finds what was held back.
-//! * Only a thread that polls a listening endpoint is affected, and only in calls that do not wait.
+//! * Messages and new connections cannot starve each other. Where they have separate epoll instances, each has its own share.
+//! * Only calls that do not wait are affected, and only a thread that polls a listening endpoint has shares.
 
 use std::{cell::Cell, ffi::c_int};
 
-/// Calls and events of one poll together. That is about 50 new connections.
+/// Calls and events of one epoll instance in one poll. That is about 50 new connections.
 const SHARE: c_int = 512;
+/// Further epoll instances of a thread are not bounded.
+const POLLERS_MAX: usize = 4;
+
+/// The descriptor of an epoll instance, and what is left of its share.
+type Share = Option<(c_int, c_int)>;
 
 thread_local! {
-    /// What is left of the share. `None` on other threads.
-    static LEFT: Cell<Option<c_int>> = const { Cell::new(None) };
+    /// `None` on other threads.
+    static SHARES: Cell<Option<[Share; POLLERS_MAX]>> = const { Cell::new(None) };
+    static HOLDS_BACK: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs a call of libfabric that must learn nothing new from the network.
+pub(crate) fn without_events<T>(call: impl FnOnce() -> T) -> T {
+    HOLDS_BACK.set(true);
+    let outcome = call();
+    HOLDS_BACK.set(false);
+    outcome
 }
 
 /// A poll of a listening endpoint begins.
 #[inline]
 pub(crate) fn begin() {
-    LEFT.set(Some(SHARE));
+    SHARES.set(Some([None; POLLERS_MAX]));
 }
 
-/// Runs `wait` with the number of events that it may report, or reports none.
-fn within_share(room: c_int, wait: impl FnOnce(c_int) -> c_int) -> c_int {
-    match LEFT.get() {
-        None => wait(room),
-        Some(..=0) => 0,
-        Some(left) => {
-            let found = wait(room.min(left));
-            LEFT.set(Some(left - 1 - found.max(0)));
-            found
-        }
+/// Runs `wait` with the number of events that `poller` may report, or reports none.
+fn within_share(poller: c_int, room: c_int, wait: impl FnOnce(c_int) -> c_int) -> c_int {
+    if HOLDS_BACK.get() {
+        return 0;
     }
+    let Some(mut shares) = SHARES.get() else { return wait(room) };
+    let Some(share) = shares.iter_mut().find(|share| share.is_none_or(|(owner, _)| owner == poller)) else {
+        return wait(room);
+    };
+    let (_, left) = share.get_or_insert((poller, SHARE));
+    if *left <= 0 {
+        return 0;
+    }
+    let found = wait(room.min(*left));
+    *left -= 1 + found.max(0);
+    SHARES.set(Some(shares));
+    found
 }
 
 /// # Safety
@@ -45,10 +66,10 @@ fn within_share(room: c_int, wait: impl FnOnce(c_int) -> c_int) -> c_int {
 pub unsafe fn epoll_wait(poller: c_int, events: *mut std::ffi::c_void, room: c_int, timeout: c_int) -> c_int {
     // SAFETY: the caller has room for so many events, or more. Without a mask this is the same system call.
     let wait = |room| unsafe { libc::epoll_pwait(poller, events.cast(), room, timeout, std::ptr::null()) };
-    if timeout == 0 { within_share(room, wait) } else { wait(room) }
+    if timeout == 0 { within_share(poller, room, wait) } else { wait(room) }
 }
 
-/// Defines `epoll_wait` for the whole process, so that no poll of a listening endpoint takes long. For the root of a program, and
+/// Defines `epoll_wait` for the whole process, so that a poll of a listening `tcp` endpoint handles a bounded number of events. For the root of a program, and
 /// never for a library.
 #[macro_export]
 macro_rules! bound_turns_of_libfabric {
@@ -71,12 +92,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endless_stream_of_events_ends_with_the_share_of_each_poll() {
-        let stream = || std::iter::repeat_with(|| within_share(100, |room| room)).take(100).sum::<c_int>();
-        assert_eq!(stream(), 10_000);
+    fn an_endless_stream_of_events_ends_with_the_share_of_each_poll_and_leaves_others_theirs() {
+        let stream = |poller| (0..100).map(|_| within_share(poller, 100, |room| room)).sum::<c_int>();
+        assert_eq!((without_events(|| stream(7)), stream(7)), (0, 10_000));
         for _ in 0..2 {
             begin();
-            assert!((SHARE - 10..=SHARE).contains(&stream()));
+            for poller in [7, 8] {
+                assert!((SHARE - 10..=SHARE).contains(&stream(poller)));
+            }
+            assert_eq!(stream(7), 0);
         }
     }
 }

@@ -3,10 +3,15 @@
 
 mod common;
 
-use std::time::{Duration, Instant};
+use std::{
+    cell::Cell,
+    io::{Read, Write},
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
 use common::{Node, anywhere, client_of, drive, join, open, pair, run_until, server};
-use daos_xstream::{Address, Fabric, FabricError, PeerId, SplitMix64};
+use daos_xstream::{Address, Fabric, FabricError, PeerId, SplitMix64, Time};
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
 
 #[test]
@@ -155,6 +160,37 @@ fn calling_nobody_fails_in_time() {
     assert_eq!(client.fabric.counters().peers, 0);
 }
 
+/// A busy server answers so while it still has the caller's earlier connection. The caller crashed when it gave up.
+#[test]
+fn a_peer_that_refuses_a_second_connection_is_given_up() {
+    // The header of the tcp provider's refusal, and the reason of `ofi_rxm`.
+    let mut refusal = [0; 34];
+    (refusal[0], refusal[1], refusal[3], refusal[24], refusal[32], refusal[33]) = (3, 6, 2, 1, 1, 2);
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let address: Address = format!("tcp://{}", listener.local_addr().unwrap()).parse().unwrap();
+    let config =
+        OfiConfig { connect_timeout: Duration::from_millis(200), ..OfiConfig::client_of(anywhere()) };
+    let (mut client, mut callers, mut refusals) = (Node::new(open(config)), Vec::new(), 0);
+    for _ in 0..5 {
+        let fabric = client.fabric.clone();
+        let mut call = std::pin::pin!(fabric.connect(&address));
+        let refusing = std::future::poll_fn(|context| {
+            callers
+                .extend(listener.accept().ok().inspect(|(caller, _)| caller.set_nonblocking(true).unwrap()));
+            callers.retain_mut(|(caller, _)| {
+                let has_asked = caller.read(&mut [0; 256]).is_ok();
+                refusals += usize::from(has_asked && caller.write_all(&refusal).is_ok());
+                !has_asked
+            });
+            call.as_mut().poll(context)
+        });
+        assert!(matches!(drive("the end", &mut [&mut client], refusing), Err(FabricError::Unreachable(_))));
+    }
+    assert!(refusals > 0);
+    assert_eq!((client.fabric.counters().peers, client.fabric.counters().connections_leaving), (0, 0));
+}
+
 fn refusal(config: OfiConfig) -> String {
     match OfiFabric::open(config, common::RealClock::start().reader(), SplitMix64::new(1)) {
         Ok(_) => panic!("opened"),
@@ -206,6 +242,22 @@ fn idle_peers_are_asked_and_stay() {
     let given_up = std::time::Instant::now();
     run_until("silence", &mut [&mut server], |nodes| !nodes[0].inbox.closed.is_empty());
     assert!(given_up.elapsed() < std::time::Duration::from_secs(3));
+}
+
+#[test]
+fn a_client_that_waits_for_an_answer_gives_a_silent_server_four_seconds() {
+    let (server, time) = (Node::new(server()), Rc::new(Cell::new(Time(0))));
+    let (address, clock) = (server.fabric.addresses()[0].clone(), time.clone());
+    let client =
+        OfiFabric::open(OfiConfig::client_of(address.clone()), move || clock.get(), SplitMix64::new(1));
+    let (_server, mut client, ..) = join(server, Node::new(client.unwrap()), &address);
+    for milliseconds in (50..4300).step_by(300) {
+        assert!(client.inbox.closed.is_empty());
+        time.set(Time(0) + Duration::from_millis(milliseconds));
+        client.fabric.prepare_to_park();
+        client.poll();
+    }
+    assert_eq!(client.inbox.closed.len(), 1);
 }
 
 #[test]

@@ -71,6 +71,8 @@ pub(crate) struct Port {
     orders_sends_after_writes: bool,
     /// Where an operation could not even begin; see [`Port::remove`].
     unreachable: RefCell<BTreeSet<Destination>>,
+    /// `ofi_rxm` over sockets. There `unreachable` has each address whose last operation was refused, for whatever reason.
+    notes_refusals: bool,
     /// Only with an RDMA card.
     allowance: Option<pinning::Allowance>,
 }
@@ -173,19 +175,14 @@ impl Port {
 
     /// Forgets a peer's address and closes the connection to it. False if that has to wait.
     ///
-    /// `ofi_rxm` 1.17 may keep a record of a connection that could not even begin: no route leads there, or the peer still has an earlier one.
+    /// `ofi_rxm` may keep a record of a connection that could not even begin: no route leads there, or the peer still has an earlier one.
     /// If such an address is removed, it follows a null pointer. So the host is called once more, and keeps its address while that fails.
     pub(crate) fn remove(&self, destination: Destination) -> bool {
-        if self.unreachable.borrow_mut().remove(&destination) {
-            // The first call may only take the peer's refusal of an earlier one.
-            for _ in 0..2 {
-                // An empty message means nothing to anybody.
-                match self.inject(&[], destination) {
-                    Ok(()) => break,
-                    Err(AGAIN) => {}
-                    Err(_) => return false,
-                }
+        if self.calls_to_remove(destination) {
+            if self.call_again(destination).is_err_and(|error| error != AGAIN) {
+                return false;
             }
+            self.unreachable.borrow_mut().remove(&destination);
         }
         let mut destination = destination;
         // SAFETY: the address vector is open and the number came from `insert`; libfabric reads one number.
@@ -194,6 +191,20 @@ impl Port {
             tracing::warn!(error = %failed(-code, "fi_av_remove"), "a peer's address could not be removed");
         }
         true
+    }
+
+    /// Leaves a connection to this address, or an attempt whose refusal libfabric has not taken.
+    fn call_again(&self, destination: Destination) -> Result<(), i32> {
+        // An empty message means nothing to anybody.
+        let call = || self.inject(&[], destination);
+        if !self.notes_refusals {
+            // The first call may only take the peer's refusal of an earlier one.
+            return call().or_else(|error| if error == AGAIN { call() } else { Err(error) });
+        }
+        // Takes a refusal that has arrived. Only an engine can also hold back one that arrives during the call.
+        // SAFETY: the queue is open. With a count of zero it only makes progress, and writes nothing.
+        unsafe { fi::fi_cq_read(self.queue.as_ptr(), ptr::null_mut(), 0) };
+        crate::turns::without_events(call)
     }
 
     /// Notes that there is a connection, or else that the last attempt to make one may have been refused.
@@ -214,8 +225,13 @@ impl Port {
     /// What came of asking for an operation with this peer.
     fn outcome(&self, code: isize, with: Destination) -> Result<(), i32> {
         match -code as i32 {
-            0 => Ok(()),
-            AGAIN => Err(AGAIN),
+            0 => {
+                if self.notes_refusals && !self.unreachable.borrow().is_empty() {
+                    self.unreachable.borrow_mut().remove(&with);
+                }
+                Ok(())
+            }
+            AGAIN if !self.notes_refusals => Err(AGAIN),
             error => {
                 self.unreachable.borrow_mut().insert(with);
                 Err(error)
@@ -536,6 +552,12 @@ fn check(code: i32, call: &str) -> Result<(), FabricError> {
 /// The error `code` of libfabric, in words.
 pub(crate) fn failed(code: i32, call: &str) -> FabricError {
     FabricError::Failed(format!("{call}: {}", describe(code)))
+}
+
+/// Whether each poll of the loaded `tcp` provider walks all its connections.
+pub(crate) fn tcp_walks_connections() -> bool {
+    // SAFETY: it takes nothing, and reads a constant.
+    unsafe { fi::fi_version() < ((1 << 16) | 18) }
 }
 
 /// libfabric's words for an error number.

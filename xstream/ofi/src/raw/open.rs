@@ -230,6 +230,7 @@ fn build(info: &Info, spec: &PortSpec<'_>, allowance: Option<Allowance>) -> Resu
             closes_busy_connections: passes_through || spec.provider.starts_with("verbs;ofi_rxm"),
             orders_sends_after_writes: (*(*info).tx_attr).msg_order & u64::from(fi::FI_ORDER_SAW) != 0,
             unreachable: RefCell::default(),
+            notes_refusals: allowance.is_none() && spec.provider.ends_with(";ofi_rxm"),
             allowance,
         })
     }
