@@ -116,18 +116,22 @@ pub(crate) fn first_key(system: &str, clock: &ClientClock) -> Option<Result<User
 }
 
 /// A client's newest key from the agent. All its threads share it.
-pub(crate) struct Renewal(Mutex<(UserKey, Time)>);
+pub(crate) struct Renewal {
+    socket: PathBuf,
+    /// With the end of the pause after the last question.
+    newest: Mutex<(UserKey, Time)>,
+}
 
 impl Renewal {
     pub fn of(key: UserKey) -> Self {
-        Self(Mutex::new((key, Time(0))))
+        Self { socket: socket(), newest: Mutex::new((key, Time(0))) }
     }
 
     /// The key for a new connection. The agent is asked if half of the last one's life is over, or an engine has refused it.
     pub fn key(&self, system: &str, clock: &ClientClock, was_refused: bool) -> UserKey {
-        let (key, pause_end) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (key, pause_end) = &mut *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         if (was_refused || is_half_over(key.who(), clock.wall())) && clock.now() >= *pause_end {
-            let answer = ask(&socket(), LATER_PATIENCE).ok().filter(|answer| answer.system == system);
+            let answer = ask(&self.socket, LATER_PATIENCE).ok().filter(|answer| answer.system == system);
             if let Some(Ok(new)) = answer.map(|answer| answer.key)
                 && new.who().uid == key.who().uid
             {
@@ -142,4 +146,38 @@ impl Renewal {
 /// Its serial is the time at which it was made.
 fn is_half_over(who: Who, now: WallTime) -> bool {
     now.0 / 1000 >= who.serial.midpoint(who.expires.saturating_mul(1_000_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Write, os::unix::net::UnixListener, thread};
+
+    use daos_xstream_secure::{NodeClaim, Secret};
+
+    use super::*;
+
+    fn key_of(uid: u32, serial: u64) -> UserKey {
+        let claim =
+            NodeClaim { subject: 1, serial: 1, expires: 0, uids: (1, 9), gids: (1, 9), root_as: None };
+        let node = Secret::new(&[b'x'; 32]).unwrap().give_to_node(claim);
+        node.vouch(Who { role: Role::User, uid, gid: uid, serial, expires: 1 }, Groups::default())
+    }
+
+    #[test]
+    fn a_renewal_after_setuid_does_not_change_the_user() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("agent.sock");
+        let agent = UnixListener::bind(&socket).unwrap();
+        let renewed = |uid| {
+            let renewal = Renewal { socket: socket.clone(), ..Renewal::of(key_of(7, 1)) };
+            let line = serde_json::to_vec(&Answer { system: "s".into(), key: Ok(key_of(uid, 2)) }).unwrap();
+            thread::scope(|scope| {
+                // On a busy machine the client may have given up.
+                scope.spawn(|| agent.accept().unwrap().0.write_all(&line).is_ok());
+                renewal.key("s", &ClientClock::default(), true)
+            })
+        };
+        assert!((0..20).any(|_| renewed(7) == key_of(7, 2)));
+        assert!((0..20).all(|_| renewed(8) == key_of(7, 1)));
+    }
 }
