@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -165,12 +166,23 @@ def test_a_job_outlives_its_key_its_agent_and_an_engine_but_not_its_node(system)
             system.run("dmg", "node", "revoke", "batch")
             wait_until("its connections end", lambda: "disconnected: this node's key was revoked" in system.logs())
             assert "this node's key was revoked" in node.refused(ALICE, "daos", "pool", "list")
-            assert system.run("touch", point / "fourth", check=False).returncode == 1
+            # The engines learn of it one by one.
+            wait_until("the mount is shut out", lambda: system.run("mktemp", "-p", point, check=False).returncode == 1)
         (listed,) = (each for each in system.json("dmg", "node", "list")["nodes"] if each["name"] == "batch")
         assert (listed["has_key"], listed["root_as"], listed["uids"]) == (False, MOUNTER, [1000, 60000])
         node.key.write_text(system.run("dmg", "node", "add", "batch").stdout)
         node.run(ALICE, "daos", "pool", "list")
         assert re.search("batch +1000-60000 +1-4294967294 +- .* for ever", system.run("dmg", "node", "list").stdout)
+    system.wait_for_copies("tank")
+
+
+def test_any_engine_of_the_machine_gives_keys(system):
+    system.control("kill", 0)
+    try:
+        assert system.run("dmg", "node", "add", "spare").stdout.startswith("daos-node-")
+        assert system.run("dmg", "user", "add", "daemon").stdout.startswith("daos-user-")
+    finally:
+        system.control("start", 0)
     system.wait_for_copies("tank")
 
 
@@ -218,29 +230,59 @@ def test_the_agent_takes_the_socket_of_systemd(system):
 HOLD = "import daos, sys; client = daos.connect(); client.pools(); print(flush=True); sys.stdin.read()"
 
 
-def test_a_full_target_names_its_limit(lone, python_site):
-    node, holders = ComputeNode(lone, "full", "--days", 1), []
-
-    def hold(uid, count):
+@contextmanager
+def connected(node, python_site, uid, count):
+    """So many processes of a user, each with a connection."""
+    command, environment = [sys.executable, "-c", HOLD], {**forged(node, uid, uid), "PYTHONPATH": str(python_site)}
+    with ExitStack() as stack:
         for _ in range(count):
-            environment = {**forged(node, uid, uid), "PYTHONPATH": str(python_site)}
-            holders.append(
-                subprocess.Popen([sys.executable, "-c", HOLD], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-            )
-            assert holders[-1].stdout.readline() == b"\n"
+            holder = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            assert stack.enter_context(holder).stdout.readline() == b"\n"
+        yield
 
-    def refusal(uid):
-        return node.refused(0, "daos", "pool", "list", env=forged(node, uid, uid))
 
-    try:
-        hold(ALICE, 12)
-        assert re.search("at most 12 connections.*clients_per_target", refusal(ALICE))
-        hold(BOB, 4)
-        assert re.search("all its 16 connections.*clients_per_target", refusal(BOB))
-    finally:
-        for holder in holders:
-            holder.communicate()
+def refusal(node, uid):
+    return node.refused(0, "daos", "pool", "list", env=forged(node, uid, uid))
+
+
+def test_a_command_gives_its_place_back(lone):
+    node = ComputeNode(lone, "script", "--days", 1)
+    for command in ["daos", "dmg"] * 14:
+        node.run(0, command, "pool", "list", env=forged(node, ALICE, ALICE))
+
+
+def test_a_full_target_names_its_limit(lone, python_site):
+    node = ComputeNode(lone, "full", "--days", 1)
+    with connected(node, python_site, ALICE, 12):
+        assert re.search("at most 12 connections.*clients_per_target", refusal(node, ALICE))
+        with connected(node, python_site, BOB, 4):
+            assert re.search("all its 16 connections.*clients_per_target", refusal(node, BOB))
     wait_until(
         "the places are free",
         lambda: node.run(0, "daos", "pool", "list", env=forged(node, ALICE, ALICE), check=False).returncode == 0,
     )
+
+
+@pytest.mark.slow
+def test_an_engine_joins_a_full_target(folder, python_site):
+    cluster = Cluster(folder / "engines")
+    try:
+        cluster.start(3, copies=1)
+        cluster.control("down")
+        for file in cluster.folder.glob("*.yml"):
+            file.write_text("clients_per_target: 16\n" + file.read_text())
+        cluster.control("up")
+        cluster.run("dmg", "pool", "create", "--size", "256MiB", "tank")
+        cluster.wait_for_copies("tank")
+        leader = cluster.json("dmg", "system", "leader-query")["leader"]
+        node = ComputeNode(cluster, "full")
+        cluster.control("kill", other := (leader + 1) % 3)
+        listed = json.loads(node.agent_file.read_text())
+        node.agent_file.write_text(json.dumps({**listed, "ranks": [listed["ranks"][leader]]}))
+        with connected(node, python_site, ALICE, 12), connected(node, python_site, BOB, 4):
+            assert "all its 16 connections" in refusal(node, BOB)
+            cluster.control("start", other)
+            cluster.wait_for_copies("tank")
+    finally:
+        cluster.stop()
+        print(cluster.logs())

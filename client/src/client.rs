@@ -456,6 +456,31 @@ impl<E: Env> Client<E> {
         body: &[u8],
         timeout: Duration,
     ) -> Result<Vec<u8>, DaosError> {
+        self.system_call_at(self.engines.get(engine).map_or(&[], Vec::as_slice), opcode, body, timeout).await
+    }
+
+    /// The same, of any engine on this machine: only those give keys. If there is none, the first engine is asked, and says so.
+    pub async fn local_system_call(
+        &self,
+        opcode: Opcode,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Result<Vec<u8>, DaosError> {
+        let local: Vec<Address> = self.engines.iter().flatten().filter(|it| is_local(it)).cloned().collect();
+        match local.is_empty() {
+            true => self.system_call(opcode, body, timeout).await,
+            false => self.system_call_at(&local, opcode, body, timeout).await,
+        }
+    }
+
+    /// Tries one address after the other.
+    async fn system_call_at(
+        &self,
+        addresses: &[Address],
+        opcode: Opcode,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Result<Vec<u8>, DaosError> {
         let call = Call { opcode, timeout, ..Call::default() };
         let refused = |error: daos_xstream::rpc::RpcError| {
             let message = error.to_string();
@@ -468,7 +493,7 @@ impl<E: Env> Client<E> {
         };
         let endpoint = self.caller.endpoint();
         let mut last = None;
-        for address in self.engines.get(engine).into_iter().flatten() {
+        for address in addresses {
             let attempt = async {
                 let peer = endpoint.connect(address).await?;
                 endpoint.call(peer, &call, &[body]).await

@@ -32,15 +32,17 @@ impl<E: Env> Client<E> {
             root_as: limits.root_as,
         };
         let request = postcard::to_stdvec(&request).expect("it is plain data");
-        let key = self.system_call(NODE_KEY, &request, TIMEOUT).await.map_err(|error| {
-            match Status(error.status()) {
-                status @ Status::NO_SUCH_PROCEDURE => {
-                    let message = "this engine gives no keys to nodes: it has no secret_file, or is too old";
-                    DsmError::Refused { status, message: message.to_owned() }.into()
+        let key =
+            self.local_system_call(NODE_KEY, &request, TIMEOUT).await.map_err(|error| {
+                match Status(error.status()) {
+                    status @ Status::NO_SUCH_PROCEDURE => {
+                        let message =
+                            "this engine gives no keys to nodes: it has no secret_file, or is too old";
+                        DsmError::Refused { status, message: message.to_owned() }.into()
+                    }
+                    _ => error,
                 }
-                _ => error,
-            }
-        })?;
+            })?;
         Ok(String::from_utf8_lossy(&key).into_owned())
     }
 

@@ -71,7 +71,15 @@ impl SystemArguments {
         Ok(Client::connect_to(&self.find()?, FabricChoice::Nearest)?)
     }
 
-    /// The same, for calls that are given up after `call_timeout`.
+    /// Connects, does `work`, and disconnects. An engine keeps the place of a process that only ends for 10 s or more.
+    pub fn with_client<T>(&self, work: impl FnOnce(&Client) -> Result<T, Failure>) -> Result<T, Failure> {
+        let client = self.connect()?;
+        let outcome = work(&client);
+        client.env().clone().end();
+        outcome
+    }
+
+    /// Connects, for calls that are given up after `call_timeout`.
     pub fn connect_within(&self, call_timeout: Duration) -> Result<Client, Failure> {
         let config = daos::client_config(Some(call_timeout))?;
         Ok(Client::connect_with(&self.find()?, FabricChoice::Nearest, config)?)

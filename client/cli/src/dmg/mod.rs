@@ -83,7 +83,7 @@ pub fn main() -> ExitCode {
             .system
             .connect_within(format::FORMAT_TIMEOUT)
             .and_then(|client| client.block_on(run(&client, command))),
-        command => arguments.system.connect().and_then(|client| client.block_on(run(&client, command))),
+        command => arguments.system.with_client(|client| client.block_on(run(client, command))),
     };
     // A test that has found faults prints its findings, and fails.
     let has_faults = outcome.as_ref().is_ok_and(|answer| answer.response["is_fit"] == false);

@@ -73,7 +73,7 @@ async fn add(
     let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
     let request = postcard::to_stdvec(&(KeyRequest { uid, gid, expires }, &groups));
     let request = request.map_err(|error| Failure::new(22, error.to_string()))?;
-    let key = client.system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await.map_err(|error| {
+    let key = client.local_system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await.map_err(|error| {
         match Failure::from(error) {
             Failure { status, .. } if status == Status::NO_SUCH_PROCEDURE.0 => {
                 Failure::new(status, "this engine gives no keys: it has no `secret_file` in its server file, is not formatted, or is older than dmg")
