@@ -181,6 +181,10 @@ def test_any_engine_of_the_machine_gives_keys(system):
     try:
         assert system.run("dmg", "node", "add", "spare").stdout.startswith("daos-node-")
         assert system.run("dmg", "user", "add", "daemon").stdout.startswith("daos-user-")
+        guest = ComputeNode(system, "guest")
+        local = {"PATH": guest.environment["PATH"], "DAOS_DIR": str(system.folder)}
+        refused = guest.refused(ALICE, "dmg", "user", "add", "daemon", env=local)
+        assert "nobody answers" not in refused and "root" in refused
     finally:
         system.control("start", 0)
     system.wait_for_copies("tank")
@@ -247,8 +251,8 @@ def refusal(node, uid):
 
 def test_a_command_gives_its_place_back(lone):
     node = ComputeNode(lone, "script", "--days", 1)
-    for command in ["daos", "dmg"] * 14:
-        node.run(0, command, "pool", "list", env=forged(node, ALICE, ALICE))
+    for command in [("daos", "pool", "list"), ("dmg", "system", "check")] * 14:
+        assert "not let in" not in str(node.run(0, *command, env=forged(node, ALICE, ALICE), check=False))
 
 
 def test_a_full_target_names_its_limit(lone, python_site):

@@ -459,21 +459,19 @@ impl<E: Env> Client<E> {
         self.system_call_at(self.engines.get(engine).map_or(&[], Vec::as_slice), opcode, body, timeout).await
     }
 
-    /// The same, of any engine on this machine: only those give keys. If there is none, the first engine is asked, and says so.
+    /// The same, of any engine on this machine: only those give keys. Last the first engine is asked over the network, and says so.
     pub async fn local_system_call(
         &self,
         opcode: Opcode,
         body: &[u8],
         timeout: Duration,
     ) -> Result<Vec<u8>, DaosError> {
-        let local: Vec<Address> = self.engines.iter().flatten().filter(|it| is_local(it)).cloned().collect();
-        match local.is_empty() {
-            true => self.system_call(opcode, body, timeout).await,
-            false => self.system_call_at(&local, opcode, body, timeout).await,
-        }
+        let local = self.engines.iter().flatten().filter(|address| is_local(address));
+        let remote = self.engines.iter().take(1).flatten().filter(|address| !is_local(address));
+        self.system_call_at(&local.chain(remote).cloned().collect::<Vec<_>>(), opcode, body, timeout).await
     }
 
-    /// Tries one address after the other.
+    /// Tries one address after the other, until an engine answers. The first refusal tells more than any other error.
     async fn system_call_at(
         &self,
         addresses: &[Address],
@@ -492,7 +490,7 @@ impl<E: Env> Client<E> {
             })
         };
         let endpoint = self.caller.endpoint();
-        let mut last = None;
+        let (mut refusal, mut last) = (None, None);
         for address in addresses {
             let attempt = async {
                 let peer = endpoint.connect(address).await?;
@@ -502,10 +500,13 @@ impl<E: Env> Client<E> {
             let result = daos_xstream::timeout(clock, clock.now() + timeout, attempt).await;
             match result.unwrap_or(Err(daos_xstream::rpc::RpcError::TimedOut)) {
                 Ok(reply) => return Ok(reply.body().to_vec()),
+                Err(error @ daos_xstream::rpc::RpcError::Refused { .. }) => {
+                    refusal = refusal.or(Some(refused(error)))
+                }
                 Err(error) => last = Some(refused(error)),
             }
         }
-        Err(last.unwrap_or(DaosError::NotNamed))
+        Err(refusal.or(last).unwrap_or(DaosError::NotNamed))
     }
 }
 

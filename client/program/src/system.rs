@@ -1,6 +1,6 @@
 //! Where the engine is: the flags that every command of both programs has.
 
-use std::{cmp::Ordering, path::PathBuf, time::Duration};
+use std::{cmp::Ordering, ops::Deref, path::PathBuf, time::Duration};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind};
 use daos::{Client, FabricChoice, Label, System};
@@ -67,22 +67,31 @@ impl SystemArguments {
     }
 
     /// Connects to the system that the flags, or the environment, name.
-    pub fn connect(&self) -> Result<Client, Failure> {
-        Ok(Client::connect_to(&self.find()?, FabricChoice::Nearest)?)
+    pub fn connect(&self) -> Result<Connected, Failure> {
+        Ok(Connected(Client::connect_to(&self.find()?, FabricChoice::Nearest)?))
     }
 
-    /// Connects, does `work`, and disconnects. An engine keeps the place of a process that only ends for 10 s or more.
-    pub fn with_client<T>(&self, work: impl FnOnce(&Client) -> Result<T, Failure>) -> Result<T, Failure> {
-        let client = self.connect()?;
-        let outcome = work(&client);
-        client.env().clone().end();
-        outcome
-    }
-
-    /// Connects, for calls that are given up after `call_timeout`.
+    /// The same, for calls that are given up after `call_timeout`.
     pub fn connect_within(&self, call_timeout: Duration) -> Result<Client, Failure> {
         let config = daos::client_config(Some(call_timeout))?;
         Ok(Client::connect_with(&self.find()?, FabricChoice::Nearest, config)?)
+    }
+}
+
+/// A command's client, which disconnects when it is dropped. An engine keeps the place of a process that only ends for 10 s or more.
+pub struct Connected(pub Client);
+
+impl Deref for Connected {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.0
+    }
+}
+
+impl Drop for Connected {
+    fn drop(&mut self) {
+        self.0.env().clone().end();
     }
 }
 

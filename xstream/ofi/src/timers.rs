@@ -30,7 +30,7 @@ pub(crate) const LOBBY_PATIENCE: u32 = 3;
 /// How soon to look again when libfabric has no room, or no connection yet.
 const RETRY: Duration = Duration::from_millis(1);
 /// What a `tcp` provider that walks its connections is known to carry.
-const WALKED_PEERS_MAX: usize = 4000;
+const WALKED_PEERS_MAX: usize = 3000;
 
 fn warn_of_old_tcp() {
     static WARNING: Once = Once::new();

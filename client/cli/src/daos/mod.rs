@@ -60,7 +60,7 @@ pub fn main() -> ExitCode {
         return finish("daos", json, past::mirror::run(&arguments.system, mirror));
     }
     let outcome =
-        arguments.system.with_client(|client| client.block_on(run(client, arguments.command, json)));
+        arguments.system.connect().and_then(|client| client.block_on(run(&client, arguments.command, json)));
     finish("daos", json, outcome)
 }
 

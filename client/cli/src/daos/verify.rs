@@ -9,7 +9,7 @@ use daos::{
 };
 use daos_program::{
     output::{Answer, Failure},
-    system::SystemArguments,
+    system::{Connected, SystemArguments},
 };
 use daos_types::{show_size, text::escape_bytes};
 use serde_json::json;
@@ -22,7 +22,7 @@ use super::{
 /// Reads a tree. Also says whether all of it can be read.
 pub fn run(system: &SystemArguments, arguments: &Verify) -> Result<(Answer, bool), Failure> {
     let place = place_of(&arguments.place, arguments.path.as_deref())?;
-    let client = system.connect_within(Duration::from_secs(arguments.timeout))?;
+    let client = Connected(system.connect_within(Duration::from_secs(arguments.timeout))?);
     let report = client.block_on(read(&client, &place, arguments.depth, arguments.quiet || system.json))?;
     let mut response = json!(report.progress);
     response["unreadable"] = report.unreadable.iter().map(as_json).collect();

@@ -27,7 +27,7 @@ use clap::CommandFactory;
 use daos::{Client, MemberState, PoolSize, PoolSpec, Redundancy};
 use daos_program::{
     output::{Answer, Failure, finish, parse},
-    system::TIMEOUT,
+    system::{Connected, TIMEOUT},
 };
 use daos_types::show_size;
 use daos_xstream::{
@@ -82,8 +82,9 @@ pub fn main() -> ExitCode {
         ) => arguments
             .system
             .connect_within(format::FORMAT_TIMEOUT)
+            .map(Connected)
             .and_then(|client| client.block_on(run(&client, command))),
-        command => arguments.system.with_client(|client| client.block_on(run(client, command))),
+        command => arguments.system.connect().and_then(|client| client.block_on(run(&client, command))),
     };
     // A test that has found faults prints its findings, and fails.
     let has_faults = outcome.as_ref().is_ok_and(|answer| answer.response["is_fit"] == false);

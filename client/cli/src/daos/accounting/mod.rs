@@ -49,7 +49,7 @@ fn with_files<T>(
     work: impl AsyncFnOnce(&daos::Container, &FileSystem) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let client = system.connect()?;
-    let outcome = client.block_on(async {
+    client.block_on(async {
         let opened = place.open(&client, options).await?;
         let outcome = async {
             let container = &opened.container;
@@ -59,9 +59,7 @@ fn with_files<T>(
         };
         let outcome = outcome.await;
         opened.close(outcome).await
-    });
-    client.env().clone().end();
-    outcome
+    })
 }
 
 fn is_remote(path: &str) -> bool {

@@ -5,7 +5,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 use daos::{Client, FabricChoice, OpenOptions, System, history::MirrorOptions};
 use daos_program::{
     output::{Answer, Failure},
-    system::SystemArguments,
+    system::{Connected, SystemArguments},
 };
 use daos_xstream::{Either, Env, Spawn, race, rpc::Status};
 
@@ -34,18 +34,15 @@ pub fn run(system: &SystemArguments, arguments: &Mirror) -> Result<Answer, Failu
 fn round(system: &SystemArguments, arguments: &Mirror) -> Result<Answer, Failure> {
     let other = arguments.to.system.as_deref().map(System::read).transpose()?;
     let here = system.connect()?;
-    let outcome = match other.map(|other| Client::connect_to(&other, FabricChoice::Nearest)) {
+    match other.map(|other| Client::connect_to(&other, FabricChoice::Nearest).map(Connected)) {
         Some(Ok(there)) => {
             let (Either::First(outcome) | Either::Second(outcome)) =
                 here.block_on(race(send(&here, &there, arguments, system.json), drive(&here, &there)));
-            there.env().clone().end();
             outcome
         }
         Some(Err(error)) => Err(error.into()),
         None => here.block_on(send(&here, &here, arguments, system.json)),
-    };
-    here.env().clone().end();
-    outcome
+    }
 }
 
 /// Has one client's world run within that of another, for ever.

@@ -45,8 +45,10 @@ struct Listing<'a> {
 pub fn main(system: &SystemArguments, find: &Find) -> ExitCode {
     let (listed, outcomes, removed_bytes) = Default::default();
     let mut listing = Listing { find, json_wanted: system.json, listed, outcomes, removed_bytes };
-    let outcome = check(find, system.json)
-        .and_then(|()| system.with_client(|client| client.block_on(listing.run(client))));
+    let outcome = check(find, system.json).and_then(|()| {
+        let client = system.connect()?;
+        client.block_on(listing.run(&client))
+    });
     if system.json && (outcome.is_ok() || listing.listed > 0) {
         // Also after a failure, the answer says what was removed until then.
         let printed = print(listing.json_tail(outcome.as_ref().err()).as_bytes());
