@@ -19,10 +19,10 @@ PATIENCE_SECONDS = 600
 WIPE = """systemctl disable --now autofs; rm -f /etc/auto.master.d/homes.autofs
     umount --all --lazy --types nfs4,fuse.dfuse; umount --lazy --quiet /home || true
     pkill -KILL -x 'dfuse|dfuse-server|daos_engine' || true
-    systemctl stop nfs-server 'dfuse@*' 'daos-engine*'; systemctl reset-failed
+    systemctl stop nfs-server 'dfuse@*' 'daos-engine*' 'daos-agent*'; systemctl reset-failed
     systemctl disable nfs-server; rm -f /etc/{exports.d/daos.exports,nfs.conf.d/daos.conf,sysctl.d/daos-nfs.conf}
     sysctl --quiet fs.leases-enable=1
-    rm -rf /etc/daos /etc/systemd/system/*.wants/{daos-engine,dfuse}* /mnt/pmem0/* /root/* /home/alice/*
+    rm -rf /etc/daos /etc/systemd/system/*.wants/{daos-,dfuse}* /mnt/pmem0/* /root/* /home/alice/*
     find /var/lib/daos -mindepth 1 -delete
     for drive in /dev/nvme*n1; do blkdiscard --force $drive; done"""
 
