@@ -32,6 +32,8 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
     engine)
         sim --first 0 --seeds "$(extent 30 201)"
         sim --seeds "$(extent 4 20)" --twice
+        # A discard fails, which interrupts its handle without a restart.
+        sim --seed 3892847
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.

@@ -68,8 +68,10 @@ pub struct HandleModel {
     pub lhe: u64,
     /// Its LRE.
     pub lre: u64,
-    /// The life of the engine in which it last had nothing to lose.
-    pub clean_since: u64,
+    /// The life of the engine in which it last had nothing to lose. `None` after a discard that may have failed.
+    pub clean_since: Option<u64>,
+    /// Its last discard or hold was not acknowledged.
+    pub discarding: bool,
     /// Its user knows that it is gone, or is gone itself.
     pub dead: bool,
     /// A close or an eviction of it was acknowledged.
@@ -193,7 +195,8 @@ impl Model {
             hce: state.hce.0,
             lhe: state.lhe.0,
             lre: state.lre.0,
-            clean_since: before.life,
+            clean_since: Some(before.life),
+            discarding: false,
             dead: false,
             revoked: false,
             threatened: false,
@@ -227,7 +230,8 @@ impl Model {
 
     /// Whether nothing has happened that could have interrupted the epochs of a handle.
     pub fn is_uninterrupted(&self, handle: HandleKey) -> bool {
-        self.handles[handle].clean_since == self.engine_life && !self.is_of_several
+        let known = &self.handles[handle];
+        known.clean_since == Some(self.engine_life) && !known.discarding && !self.is_of_several
     }
 
     /// The service told a handle's epochs.
@@ -360,8 +364,11 @@ impl Model {
         });
     }
 
-    /// A discard, or a hold that gives something up, begins: what it takes away is in doubt until it is acknowledged.
+    /// A discard or a hold begins: what it takes away is in doubt until it is acknowledged. One that fails interrupts the handle.
     pub fn discard(&mut self, handle: HandleKey, range: EpochRange) {
+        if std::mem::replace(&mut self.handles[handle].discarding, true) {
+            self.handles[handle].clean_since = None;
+        }
         self.each_of(handle, |version| {
             if range.contains(Epoch(version.epoch)) && version.standing != Standing::Committed {
                 version.standing = Standing::Doubtful;
@@ -375,8 +382,9 @@ impl Model {
         self.each_of(handle, |version| {
             !range.contains(Epoch(version.epoch)) || version.standing == Standing::Committed
         });
+        self.handles[handle].discarding = false;
         if range.low.0 <= self.handles[handle].hce + 1 && range.high >= Epoch(u64::MAX - 2) {
-            self.handles[handle].clean_since = before.life;
+            self.handles[handle].clean_since = Some(before.life);
         }
     }
 
@@ -388,8 +396,9 @@ impl Model {
                 !gone.contains(Epoch(version.epoch)) || version.standing == Standing::Committed
             });
         }
+        self.handles[handle].discarding = false;
         if self.handles[handle].lhe == u64::MAX || lhe == u64::MAX {
-            self.handles[handle].clean_since = before.life;
+            self.handles[handle].clean_since = Some(before.life);
         }
         self.handles[handle].lhe = lhe;
     }

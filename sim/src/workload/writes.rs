@@ -46,10 +46,8 @@ impl Session {
     }
 
     pub async fn hold(&self, epoch: Epoch) -> Result<u64, Trouble> {
-        if epoch > Epoch::ZERO {
-            let given_up = EpochRange { low: Epoch::ZERO, high: Epoch(epoch.0 - 1) };
-            self.client.shared.model.borrow_mut().discard(self.key, given_up);
-        }
+        let given_up = EpochRange { low: Epoch::ZERO, high: Epoch(epoch.0.saturating_sub(1)) };
+        self.client.shared.model.borrow_mut().discard(self.key, given_up);
         let held = self.control(format!("hold {epoch}"), self.handle.hold(epoch), |model, before, state| {
             model.held(self.key, before, state.lhe.0);
         });
