@@ -466,6 +466,9 @@ impl<T: Store> Fs<T> {
             }
             return Ok(true);
         }
+        for from in sources() {
+            self.0.check_not_leaving(from.file()?).await?;
+        }
         // A directory may have spread, or a rollback has taken its parts.
         for free in edits.iter().map(Edit::target).filter(|seen| seen.entry.is_none()) {
             match shared.known_parts(free.directory.object()) {

@@ -197,6 +197,19 @@ impl<T: Store> Shared<T> {
         place.document.id() == layout::orphans_object(self.superblock.options.directory_class)
     }
 
+    /// After a refused attempt to name a file: refuses for good an orphan that is being removed. Its entry may last for a while.
+    pub(crate) async fn check_not_leaving(self: &Rc<Self>, entry: &Read<T>) -> Result<(), FsError> {
+        if self.is_orphan(&entry.at) {
+            match self.begin_use(entry.inode.object).await {
+                Err(error) if error.errno() == errno::ENOENT => {
+                    return Err(FsError::NotFound("the file without a name was removed".to_owned()));
+                }
+                begun => drop(begun?),
+            }
+        }
+        Ok(())
+    }
+
     /// Adds the steps that keep a file with these records for its users. Returns its place among the orphans.
     #[boxed]
     pub(crate) async fn keep_orphan(

@@ -3,7 +3,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsp::{
-    Changes, File, FsError, Kind, NewEntry,
+    Changes, Edit, File, FsError, Kind, NewEntry,
     mount::{Mount, Node},
 };
 use daos_dsr::client::{Container, places_of};
@@ -245,8 +245,45 @@ fn an_orphan_that_is_being_removed_gets_no_name() {
         tree.sleep(Duration::from_millis(5)).await;
         let linked = mount.link(&file, &mount.root(), b"file").await;
         tree.sleep(Duration::from_secs(2)).await;
+        assert!(matches!(linked, Ok(_) | Err(FsError::NotFound(_))), "{:?}", linked.err());
         assert_eq!(is_found(tree.fs.read_file("/file").await), linked.is_ok());
     });
+}
+
+/// The entry of the orphan is still there, which must not look like damage, or like a lost race.
+#[test]
+fn an_orphan_whose_use_a_crash_forgot_is_not_found() {
+    for by_edit in [false, true] {
+        let cluster = Cluster::new(2, 3);
+        let (stage, done) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+        let (own, has_ended) = (stage.clone(), done.clone());
+        cluster.begin(&cluster.client(), move |tree| {
+            let (stage, has_ended) = (own.clone(), has_ended.clone());
+            async move {
+                let root = tree.fs.root();
+                let (file, _) =
+                    root.create_unnamed(&NewEntry::new(Kind::File, attributes())).await.expect("made");
+                let (seen, free) =
+                    (file.finish().await.expect("stored"), root.look(b"file").await.expect("seen"));
+                stage.set(1);
+                while stage.get() == 1 {
+                    tree.sleep(Duration::from_millis(1)).await;
+                }
+                let mut changes = Changes::default();
+                changes.size = Some(0);
+                let named = match by_edit {
+                    true => tree.fs.edit(&[Edit::Publish(&seen, &free, &changes)]).await.map(drop),
+                    false => file.link(&root, b"file").await,
+                };
+                assert!(matches!(named, Err(FsError::NotFound(_))), "{named:?}");
+                has_ended.set(true);
+            }
+        });
+        cluster.sim.run_until(MINUTE, || stage.get() == 1).expect("made");
+        stage.set(2);
+        cluster.restart(Loss::Power);
+        cluster.sim.run_until(MINUTE, || done.get()).expect("refused");
+    }
 }
 
 #[test]
