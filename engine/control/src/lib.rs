@@ -1,7 +1,9 @@
 //! The control plane of a real engine: Raft, the pool service and the system, behind functions that are not generic.
 //!
-//! It is compiled beside `engine/data`, which says why, and with less optimisation. So no code of the data path may be compiled
-//! here: the control plane reaches a target only through `daos_dsm_target::Orders`.
+//! It is compiled beside `engine/data`, which says why. No code of the data path is compiled here a second time: the control plane
+//! reaches a target only through `daos_dsm_target::Orders`.
+//!
+//! It needs full optimisation too. At level 1 a sequence of metadata updates is a sixth slower.
 
 #![forbid(unsafe_code)]
 

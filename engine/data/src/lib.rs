@@ -2,7 +2,7 @@
 //!
 //! The services are generic over their world, and generic code is compiled in the crate that names its types. This crate names them
 //! for the data path, behind functions that are not generic. `engine/control` does the same for the control plane. So the two are
-//! compiled side by side, and only this one needs full optimisation.
+//! compiled side by side.
 //!
 //! A future is compiled where it first becomes a trait object, so each one that leaves this crate is boxed.
 

@@ -1,7 +1,7 @@
 //! How the control plane starts a [`Host`] and gives it orders.
 //!
 //! It gets [`start`] as a function pointer, and the host's orders as a trait object. So the generic code of the data path is compiled
-//! in the crate that names `start`, with full optimisation. The crate of the control plane compiles none of it.
+//! in the crate that names `start`. The crate of the control plane compiles none of it.
 
 use std::rc::Rc;
 
