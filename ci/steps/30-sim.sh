@@ -34,6 +34,8 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
         sim --seeds "$(extent 4 20)" --twice
         # A discard fails, which interrupts its handle without a restart.
         sim --seed 3892847
+        # The simulator aggregates between a query and a snapshot.
+        sim --seed 5650586
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.

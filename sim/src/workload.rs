@@ -404,10 +404,26 @@ impl Session {
         }
     }
 
+    /// A discard or a hold. Both are for interrupted handles, too.
+    async fn giving_up(
+        &self,
+        range: EpochRange,
+        operation: impl Future<Output = Result<EpochState, DsmError>>,
+    ) -> Result<EpochState, DsmError> {
+        let model = &self.client.shared.model;
+        model.borrow_mut().discard(self.key, range);
+        let outcome = operation.await;
+        if matches!(outcome, Err(DsmError::Interrupted)) {
+            let story = format!("handle {} cannot give up {range:?}: it is interrupted", self.key);
+            model.borrow_mut().violate(Rule::Refusal, story);
+        }
+        outcome
+    }
+
     async fn discard(&self, range: EpochRange) -> Result<(), Trouble> {
-        self.client.shared.model.borrow_mut().discard(self.key, range);
+        let discard = self.giving_up(range, self.handle.discard(range));
         let what = format!("discard {}..={}", range.low, range.high);
-        let discarded = self.control(what, self.handle.discard(range), |model, before, _| {
+        let discarded = self.control(what, discard, |model, before, _| {
             model.discarded(self.key, before, range);
         });
         discarded.await.map(drop)

@@ -47,8 +47,8 @@ impl Session {
 
     pub async fn hold(&self, epoch: Epoch) -> Result<u64, Trouble> {
         let given_up = EpochRange { low: Epoch::ZERO, high: Epoch(epoch.0.saturating_sub(1)) };
-        self.client.shared.model.borrow_mut().discard(self.key, given_up);
-        let held = self.control(format!("hold {epoch}"), self.handle.hold(epoch), |model, before, state| {
+        let hold = self.giving_up(given_up, self.handle.hold(epoch));
+        let held = self.control(format!("hold {epoch}"), hold, |model, before, state| {
             model.held(self.key, before, state.lhe.0);
         });
         Ok(held.await?.lhe.0)
@@ -312,7 +312,8 @@ impl Session {
             let destroyed = self.handle.snapshot_destroy(Epoch(epoch));
             self.control(format!("destroy snapshot {epoch}"), destroyed, |_, _, _| {}).await?;
         } else {
-            let epoch = state.container_hce.0;
+            // The simulator's aggregation heeds no LRE, and may have passed the epoch while the answer was on its way (seed 5650586).
+            let epoch = client.shared.model.borrow().containers[container].readable(state.container_hce.0);
             snapshot(epoch, &|_| {});
             let is_given_up =
                 || client.shared.model.borrow().containers[container].snapshots[&epoch].given_up;
