@@ -35,6 +35,6 @@ def data_path_functions(library):
 
 @pytest.mark.parametrize("library", ["libdaos_engine_control.rlib", "libdaos_engine.rlib"])
 def test_the_data_path_is_compiled_in_its_own_crate_only(library):
-    """A release build optimises the other crates of the engine less."""
+    """Otherwise the build takes longer, and `daos-engine` would optimise its part less."""
     assert len(data_path_functions("libdaos_engine_data.rlib")) > 100
     assert not data_path_functions(library), "call it through engine/data, or through daos_dsm_target::Orders"

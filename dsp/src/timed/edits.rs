@@ -388,6 +388,8 @@ fn check<T: Store>(edits: &[Edit<'_, T>]) -> Result<(), FsError> {
 
 impl<T: Store> Fs<T> {
     /// Makes all edits at once, and durably. False if a name has changed or its directory has gone: nothing was done, so look again.
+    ///
+    /// Fails with [`FsError::NotFound`] if a crash of its engine has removed a file that is to be published.
     #[boxed]
     pub async fn edit(&self, edits: &[Edit<'_, T>]) -> Result<bool, FsError> {
         let shared = &*self.0;
@@ -444,7 +446,12 @@ impl<T: Store> Fs<T> {
                 Err(error) if is_not_empty(&error) => {
                     return Err(FsError::NotEmpty(shown(&edits[0].target().name)));
                 }
-                Err(error) if is_outdated(&error) => break,
+                Err(error) if is_outdated(&error) => {
+                    for from in sources() {
+                        self.0.check_not_leaving(from.file()?, &error).await?;
+                    }
+                    break;
+                }
                 Err(error) => return Err(error.into()),
             }
             for (edit, (_, at)) in edits.iter().zip(&filled) {
@@ -465,9 +472,6 @@ impl<T: Store> Fs<T> {
                 }
             }
             return Ok(true);
-        }
-        for from in sources() {
-            self.0.check_not_leaving(from.file()?).await?;
         }
         // A directory may have spread, or a rollback has taken its parts.
         for free in edits.iter().map(Edit::target).filter(|seen| seen.entry.is_none()) {

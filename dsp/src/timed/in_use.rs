@@ -25,7 +25,7 @@ use crate::{
     },
     fs::{Shared, Store},
     timed::{
-        PLACE,
+        PLACE, has_status,
         transaction::Transaction,
         uses::{InUse, UseState},
     },
@@ -197,17 +197,24 @@ impl<T: Store> Shared<T> {
         place.document.id() == layout::orphans_object(self.superblock.options.directory_class)
     }
 
-    /// After a refused attempt to name a file: refuses for good an orphan that is being removed. Its entry may last for a while.
-    pub(crate) async fn check_not_leaving(self: &Rc<Self>, entry: &Read<T>) -> Result<(), FsError> {
-        if self.is_orphan(&entry.at) {
-            match self.begin_use(entry.inode.object).await {
-                Err(error) if error.errno() == errno::ENOENT => {
-                    return Err(FsError::NotFound("the file without a name was removed".to_owned()));
-                }
-                begun => drop(begun?),
-            }
+    /// After an attempt to name a file has met `refusal`: refuses for good an orphan that is removed, or whose removal has begun.
+    pub(crate) async fn check_not_leaving(
+        self: &Rc<Self>,
+        entry: &Read<T>,
+        refusal: &DsrError,
+    ) -> Result<(), FsError> {
+        if !self.is_orphan(&entry.at) || !has_status(refusal, Status::CHANGED) {
+            return Ok(());
         }
-        Ok(())
+        // An orphan has a note for as long as it lasts.
+        let has_note = match self.begin_use(entry.inode.object).await {
+            Err(error) if error.errno() == errno::ENOENT => Ok(false),
+            begun => begun.map(|(_, place)| place.is_some()),
+        };
+        self.end_uses_soon();
+        has_note?
+            .then_some(())
+            .ok_or_else(|| FsError::NotFound("the file without a name was removed".to_owned()))
     }
 
     /// Adds the steps that keep a file with these records for its users. Returns its place among the orphans.

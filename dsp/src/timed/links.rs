@@ -133,7 +133,7 @@ impl<T: Store> Directory<T> {
                 Err(error) if is_in_use(&error) => in_use = !shared.end_use(inode.object).await,
                 Err(error) if is_outdated(&error) => {
                     self.check_free(name).await?;
-                    shared.check_not_leaving(&entry).await?;
+                    shared.check_not_leaving(&entry, &error).await?;
                     attempts.note_refusal(name, &transaction, &error)?;
                 }
                 Err(error) => return Err(error.into()),

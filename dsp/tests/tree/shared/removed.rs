@@ -250,10 +250,10 @@ fn an_orphan_that_is_being_removed_gets_no_name() {
     });
 }
 
-/// The entry of the orphan is still there, which must not look like damage, or like a lost race.
+/// The entry of the orphan is there for a while. Neither then nor later may that look like damage, or like a lost race.
 #[test]
 fn an_orphan_whose_use_a_crash_forgot_is_not_found() {
-    for by_edit in [false, true] {
+    for (by_edit, pause) in [(false, 0), (true, 0), (false, 30), (true, 30)] {
         let cluster = Cluster::new(2, 3);
         let (stage, done) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
         let (own, has_ended) = (stage.clone(), done.clone());
@@ -268,6 +268,11 @@ fn an_orphan_whose_use_a_crash_forgot_is_not_found() {
                 stage.set(1);
                 while stage.get() == 1 {
                     tree.sleep(Duration::from_millis(1)).await;
+                }
+                for _ in 0..pause {
+                    // A silent client would be evicted.
+                    tree.fs.stat("/").await.expect("there");
+                    tree.sleep(Duration::from_secs(1)).await;
                 }
                 let mut changes = Changes::default();
                 changes.size = Some(0);
