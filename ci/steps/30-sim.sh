@@ -36,6 +36,8 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
         sim --seed 3892847
         # The simulator aggregates between a query and a snapshot.
         sim --seed 5650586
+        # A repeated connect meets the eviction of its own handle.
+        sim --seed 26434424
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.

@@ -29,7 +29,8 @@ impl<E: Env> PoolState<E> {
         limits: &Limits,
     ) -> Result<(), Refusal> {
         if tables.leaving.contains(&handle) {
-            return Err(Refusal::new(Status::BAD_HANDLE, "the pool handle is being closed"));
+            // The reply to an earlier attempt was lost, and its handle is being evicted. After that the client gets a new one.
+            return Err(Refusal::new(Status::TRY_AGAIN, "the pool handle is being closed"));
         }
         if tables.handles.contains_key(&handle) {
             return Ok(());
