@@ -38,6 +38,8 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
         sim --seed 5650586
         # A repeated connect meets the eviction of its own handle.
         sim --seed 26434424
+        # Media fail an open of a shared handle, and the first attempt to close it.
+        sim --seed 28698972
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.

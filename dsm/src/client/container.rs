@@ -8,7 +8,7 @@ use std::{
 };
 
 use daos_types::{Epoch, EpochRange};
-use daos_xstream::{Class, Either, Env, Spawn, boxed, race, rpc::Status};
+use daos_xstream::{Either, Env, boxed, race, rpc::Status};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
@@ -34,6 +34,7 @@ use crate::{
 
 mod copies;
 mod credits;
+mod failed_opens;
 mod old_clients;
 mod quotas;
 mod times;
@@ -153,11 +154,7 @@ impl<E: Env> ContainerHandle<E> {
         let (opened, levels) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
-                // It may be open all the same, and nobody else would close it while this process lives.
-                let env = pool.caller().env().clone();
-                env.scheduler().spawn(Class::Foreground, "close in doubt", async move {
-                    drop(pool.call_with::<_, ()>(handle, module::CONTAINER, container::CLOSE, &()).await);
-                });
+                failed_opens::close_failed_open(pool, handle, &error);
                 return Err(error);
             }
         };
