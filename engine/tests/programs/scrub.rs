@@ -78,12 +78,15 @@ pub fn damage() {
     let now = metrics();
     assert_eq!(now.sum("engine_scrub_faults_total", &["target=\"1\""]), 1);
     assert_eq!(now.sum("engine_scrub_damaged_pools", &["target=\"1\""]), 1);
-    assert!(now.sum("engine_scrub_bytes_total", &["target=\"1\""]) > VALUES / 4 * VALUE_BYTES as u64);
     assert!(now.sum("engine_scrub_last_pass_end_seconds", &["target=\"1\""]) > 1_700_000_000);
     wait_for("pass over target 0", || {
         (metrics().sum("engine_scrub_passes_total", &["target=\"0\""]) > 0).then_some(())
     });
     assert_eq!(metrics().sum("engine_scrub_faults_total", &["target=\"0\""]), 0);
+    // How the values are split between the targets depends on the random ID. Their sum does not.
+    wait_for("count of all values", || {
+        (metrics().sum("engine_scrub_bytes_total", &[]) >= VALUES * VALUE_BYTES as u64).then_some(())
+    });
     let printed = engine.dmg(&["telemetry", "metrics", "--filter", "engine_scrub"]).ok();
     assert!(printed.contains("engine_scrub_damaged_pools{rank=\"0\",target=\"1\"} 1"), "{printed}");
     let line = wait_for("line in the log", || {
