@@ -40,6 +40,8 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
         sim --seed 26434424
         # Media fail an open of a shared handle, and the first attempt to close it.
         sim --seed 28698972
+        # A client goes on with a shared handle, and is cut off for longer than the grace.
+        sim --seed 3781051
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.

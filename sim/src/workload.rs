@@ -166,7 +166,7 @@ impl Client {
             }
             // Others may wait for epochs that an earlier life has held: that is looked after first.
             let result = match parked && (round == 0 || self.own().rounds.get() == 0 || self.roll(2) == 0) {
-                true => self.adopt(&pool).await,
+                true => self.adopt().await,
                 false => self.round(&pool).await,
             };
             self.own().rounds.set(self.own().rounds.get().saturating_sub(1));
@@ -213,9 +213,6 @@ impl Client {
         let handles = victim.opened_with(pool_handle);
         self.log(|| format!("evicts client {other}, handles {handles:?}"));
         self.threaten(&handles);
-        // One that is shared stays open. But who goes on with it over this pool handle gets no newer pool map any more.
-        let shared = victim.parked.borrow().as_ref().map(|parked| parked.key);
-        self.threaten(shared.as_slice());
         // It may open more with this pool handle until the eviction gets there; those are threatened too.
         victim.pool_handle.set(None);
         let result = self.service.pool_evict(pool_name(), Some(pool_handle)).await;
@@ -321,6 +318,10 @@ impl Client {
 }
 
 impl Session {
+    fn is_shared(&self) -> bool {
+        self.client.own().parked.borrow().as_ref().is_some_and(|parked| parked.key == self.key)
+    }
+
     /// What an error means, after it was judged.
     pub fn trouble(&self, what: &str, status: Status, message: &str) -> Trouble {
         let client = &self.client;
@@ -335,8 +336,8 @@ impl Session {
         match status {
             Status::BAD_HANDLE | Status::STALE_HANDLE => {
                 let (now, grace) = (client.env.clock().now(), client.shared.plan.grace);
-                // A shared one stays, and whoever adopts it sees that. But the pool handle of its user does not (seed 101).
-                if !known.threatened && now < self.contact.get() + grace {
+                // A shared one stays however long its user is silent, and so does its pool handle.
+                if !known.threatened && (self.is_shared() || now < self.contact.get() + grace) {
                     let silent = now.since(self.contact.get());
                     let story = format!("{} (last heard of {silent:?} ago, grace {grace:?})", story());
                     model.violate(Rule::Eviction, story);

@@ -93,6 +93,11 @@ impl<E: Env> Service<E> {
         Self { caller, engines: engines.into() }
     }
 
+    /// What makes its calls. A [packed pool handle](PoolHandle::global_to_local) is rebuilt with it.
+    pub fn caller(&self) -> &Caller<E> {
+        &self.caller
+    }
+
     /// Makes a pool.
     pub async fn pool_create(&self, spec: &PoolSpec) -> Result<PoolEntry, DsmError> {
         let request = self.new_pool(spec);

@@ -14,6 +14,8 @@ use crate::{cluster::pool_name, model::HandleKey, violation::Rule};
 #[derive(Clone)]
 pub struct Parked {
     bytes: Vec<u8>,
+    /// Its pool handle, packed too. That one stays while the shared handle is open; a newer one of the client need not.
+    pool_bytes: Vec<u8>,
     container: usize,
     /// The handle.
     pub key: HandleKey,
@@ -34,6 +36,7 @@ impl Client {
         own.handles.borrow_mut().retain(|(key, _)| *key != session.key);
         let parked = Parked {
             bytes: session.handle.local_to_global(),
+            pool_bytes: pool.local_to_global(),
             container,
             key: session.key,
             pool_handle: pool.handle(),
@@ -44,11 +47,12 @@ impl Client {
     }
 
     /// Goes on with a handle that was left open, perhaps in the middle of something.
-    pub(super) async fn adopt(self: &Rc<Self>, pool: &PoolHandle<SimEnv>) -> Result<Next, Trouble> {
+    pub(super) async fn adopt(self: &Rc<Self>) -> Result<Next, Trouble> {
         let parked = self.own().parked.borrow().clone();
         let Some(parked) = parked else { return Ok(Next::Go) };
         self.log(|| format!("goes on with handle {}", parked.key));
-        match ContainerHandle::global_to_local(pool.clone(), &parked.bytes) {
+        let pool = PoolHandle::global_to_local(self.service.caller().clone(), &parked.pool_bytes);
+        match pool.and_then(|pool| ContainerHandle::global_to_local(pool, &parked.bytes)) {
             Ok(handle) => self.use_shared(self.session(parked.container, handle, parked.key)).await,
             Err(error) => {
                 let story = format!("handle {} cannot be rebuilt: {error}", parked.key);
