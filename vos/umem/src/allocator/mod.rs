@@ -6,7 +6,8 @@
 //!   of its blocks are allocated. Memory holds only a summary of each zone, so the tables can be paged out.
 //! * The bitmap of a chunk that is no run is all zeros, as are bits beyond a run's last block.
 //! * A run always has an allocated block at the end of a transaction: an empty one goes back to the free chunks. So the
-//!   free space after everything is freed is that before anything was allocated.
+//!   free space after everything is freed is that before anything was allocated. Releases up to 0.3.0 could leave an
+//!   empty run in a heap with a log, so opening accepts one there.
 //! * A block freed by a transaction is allocated again only after that transaction was sealed.
 //! * No block is allocated on a damaged page.
 //!
@@ -14,6 +15,8 @@
 
 mod classes;
 mod survey;
+#[cfg(test)]
+mod tests;
 mod zones;
 
 use std::{mem::offset_of, ops::Range};
@@ -198,8 +201,7 @@ impl Allocator {
             self.zones.change(zone, |zone| zone.classes &= !(1 << class));
         }
         let size = CLASS_BYTES[usize::from(class)];
-        let chunk =
-            self.take_chunks(ledger, Use::Run { class }, 1)?.ok_or(HeapError::NoSpace(size.into()))?;
+        let chunk = self.new_run(ledger, class)?;
         let (zone, bit) = bit_of(chunk);
         self.zones.change(zone, |zone| {
             zone.spare_bytes = zone.spare_bytes.saturating_add(blocks(class) * size);
@@ -209,10 +211,40 @@ impl Allocator {
         Ok(Cursor { chunk, word: 0 })
     }
 
+    /// Makes a run of the lowest free chunk whose bitmap can be read. Any other run would stay empty.
+    fn new_run(&mut self, ledger: &mut Ledger, class: u8) -> Result<u32, HeapError> {
+        let mut refusal = HeapError::NoSpace(CLASS_BYTES[usize::from(class)].into());
+        let mut passed_over = Vec::new();
+        let found = loop {
+            let Some(chunk) = self.find_chunks(ledger, 1)? else { break Err(refusal) };
+            match ledger.word(self.layout.bitmap(chunk)) {
+                Ok(_) if self.take_chunks(ledger, Use::Run { class }, chunk..chunk + 1)? => break Ok(chunk),
+                Ok(_) => {}
+                Err(HeapError::DamagedPage(_)) => self.withdraw(chunk..chunk + 1),
+                Err(error @ HeapError::UnreadablePage(_)) => {
+                    self.withdraw(chunk..chunk + 1);
+                    passed_over.push(chunk);
+                    refusal = error;
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        // The device may recover. After an early return, the abort of the transaction does the same.
+        for (zone, bit) in passed_over.into_iter().map(bit_of) {
+            self.zones.change(zone, |zone| zone.free |= bit);
+        }
+        found
+    }
+
     fn allocate_large(&mut self, ledger: &mut Ledger, bytes: u64) -> Result<(u64, u64), HeapError> {
         let no_space = HeapError::NoSpace(bytes);
         let chunks = u32::try_from(bytes.div_ceil(CHUNK_BYTES)).map_err(|_| no_space)?;
-        let chunk = self.take_chunks(ledger, Use::Extent { chunks }, chunks)?.ok_or(no_space)?;
+        let chunk = loop {
+            let chunk = self.find_chunks(ledger, chunks)?.ok_or(no_space)?;
+            if self.take_chunks(ledger, Use::Extent { chunks }, chunk..chunk + chunks)? {
+                break chunk;
+            }
+        };
         for part in chunk..chunk + chunks {
             let add = |zone: &mut Zone| zone.used_bytes = zone.used_bytes.saturating_add(CHUNK_BYTES as u32);
             self.zones.change(part / ZONE_CHUNKS, add);
@@ -220,31 +252,41 @@ impl Allocator {
         Ok((chunk_start(chunk), u64::from(chunks) * CHUNK_BYTES))
     }
 
-    /// Gives the lowest `count` free chunks in a row a use. `None`: there is no space.
-    fn take_chunks(&mut self, ledger: &mut Ledger, usage: Use, count: u32) -> Result<Option<u32>, HeapError> {
-        loop {
-            if self.chunks_left() < u64::from(count) + self.spare_chunks {
-                return Ok(None);
+    /// The first of the lowest `count` free chunks in a row. `None`: there is no space.
+    fn find_chunks(&mut self, ledger: &mut Ledger, count: u32) -> Result<Option<u32>, HeapError> {
+        while self.chunks_left() >= u64::from(count) + self.spare_chunks {
+            let found = self.zones.find_chunks(count);
+            if found.is_some() || count >= ZONE_CHUNKS || !self.add_zone(ledger)? {
+                return Ok(found);
             }
-            let Some(chunk) = self.zones.find_chunks(count) else {
-                match count < ZONE_CHUNKS && self.add_zone(ledger)? {
-                    true => continue,
-                    false => return Ok(None),
-                }
-            };
-            let entered = match ledger.set_word(self.layout.chunk_entry(chunk), usage.to_entry()) {
-                // Such chunks are lost, but others can be had.
-                Err(HeapError::DamagedPage(_)) => false,
-                entered => entered.map(|()| true)?,
-            };
-            for (zone, bit) in (chunk..chunk + count).map(bit_of) {
-                self.zones.change(zone, |zone| zone.free &= !bit);
-            }
-            if entered {
-                ledger.arena.note_end(chunk_start(chunk + count));
-                ledger.arena.claim(chunk_start(chunk), u64::from(count) * CHUNK_BYTES);
-                return Ok(Some(chunk));
-            }
+        }
+        Ok(None)
+    }
+
+    /// Gives free chunks a use. `false`: their entry is on a damaged page. Such chunks are lost, but others can be had.
+    fn take_chunks(
+        &mut self,
+        ledger: &mut Ledger,
+        usage: Use,
+        chunks: Range<u32>,
+    ) -> Result<bool, HeapError> {
+        let entered = match ledger.set_word(self.layout.chunk_entry(chunks.start), usage.to_entry()) {
+            Err(HeapError::DamagedPage(_)) => false,
+            entered => entered.map(|()| true)?,
+        };
+        self.withdraw(chunks.clone());
+        if entered {
+            let (start, end) = (chunk_start(chunks.start), chunk_start(chunks.end));
+            ledger.arena.note_end(end);
+            ledger.arena.claim(start, end - start);
+        }
+        Ok(entered)
+    }
+
+    /// Takes chunks out of the free ones.
+    fn withdraw(&mut self, chunks: Range<u32>) {
+        for (zone, bit) in chunks.map(bit_of) {
+            self.zones.change(zone, |zone| zone.free &= !bit);
         }
     }
 

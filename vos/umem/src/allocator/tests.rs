@@ -1,0 +1,107 @@
+//! The allocator beside pages of its bitmaps that cannot be loaded.
+
+use std::{cell::Cell, rc::Rc};
+
+use super::*;
+use crate::{
+    Arena, Heap, PageCache, Sealed,
+    heap::format,
+    paging::{Damage, Residency, Source},
+};
+
+/// Chunks whose bitmaps share a page.
+const PAGE_CHUNKS: u64 = PAGE_BYTES / crate::layout::BITMAP_BYTES;
+
+/// Pages of zeros. Some of them fail.
+struct Device {
+    pages: Range<u64>,
+    damage: Cell<Option<Damage>>,
+}
+
+impl Source for Device {
+    fn is_blank(&self, page: u64) -> bool {
+        !self.pages.contains(&page)
+    }
+
+    fn read_blocking(&self, _: u64, _: &dyn Fn(&[u8])) -> Result<(), Damage> {
+        self.damage.get().map_or(Ok(()), Err)
+    }
+}
+
+/// An empty heap of 2 MiB, whose first `pages` of bitmaps fail.
+fn heap_with(pages: u64, damage: Option<Damage>) -> (Heap, Rc<Device>) {
+    let layout = Layout::new(2 << 20, 0).unwrap();
+    let first = layout.bitmap_table / PAGE_BYTES;
+    let device = Rc::new(Device { pages: first..first + pages, damage: Cell::new(damage) });
+    let residency = Residency::new(&PageCache::new(u64::MAX), device.clone());
+    let mut arena = Arena::paged(layout.arena_bytes, residency).unwrap();
+    format(&mut arena, &layout);
+    (Heap::open(arena, layout, Journal::Volatile, Sealed::START).unwrap(), device)
+}
+
+fn allocate(heap: &mut Heap, bytes: u64) -> Result<u64, HeapError> {
+    let mut transaction = heap.begin();
+    let block = transaction.allocate_bytes(bytes)?;
+    transaction.seal().map(|_| block.raw())
+}
+
+fn open_again(heap: &mut Heap) -> Result<(), HeapError> {
+    Allocator::open(&heap.ledger).map(|allocator| heap.allocator = allocator)
+}
+
+fn runs(heap: &Heap) -> u64 {
+    heap.usage().unwrap().classes.iter().map(|class| class.runs).sum()
+}
+
+/// The runs stayed in the table without a block, and the pool did not open any more (seed 7710840).
+#[test]
+fn a_bitmap_that_cannot_be_loaded_leaves_no_empty_run() {
+    for damage in [Damage::Unreadable, Damage::Corrupt] {
+        let (mut heap, device) = heap_with(1, Some(damage));
+        let first = heap.ledger.layout.chunks;
+        assert_eq!(allocate(&mut heap, 16), Ok(first + PAGE_CHUNKS * CHUNK_BYTES));
+        device.damage.set(None);
+        open_again(&mut heap).unwrap();
+        assert_eq!(runs(&heap), 1, "{damage:?}");
+    }
+}
+
+#[test]
+fn chunks_whose_bitmap_was_unreadable_stay_free() {
+    let (mut heap, device) = heap_with(1, Some(Damage::Unreadable));
+    allocate(&mut heap, 16).unwrap();
+    device.damage.set(None);
+    assert_eq!(allocate(&mut heap, 1024), Ok(heap.ledger.layout.chunks));
+}
+
+#[test]
+fn unreadable_bitmaps_are_not_taken_for_a_full_heap() {
+    let (mut heap, _) = heap_with(4, Some(Damage::Unreadable));
+    let before = heap.used_and_free();
+    assert!(matches!(allocate(&mut heap, 16), Err(HeapError::UnreadablePage(_))));
+    assert_eq!(heap.used_and_free(), before);
+}
+
+#[test]
+fn an_empty_run_of_an_older_release_is_used_and_freed() {
+    let leave_empty_run = |heap: &mut Heap| {
+        let (layout, class) = (heap.ledger.layout, class_of(16, 1).unwrap());
+        let entry = layout.chunk_entry(layout.first_chunks().start);
+        heap.ledger.set_word(entry, Use::Run { class }.to_entry()).unwrap();
+        let _ = heap.ledger.seal(false).unwrap();
+    };
+    let (mut heap, _) = heap_with(0, None);
+    leave_empty_run(&mut heap);
+    open_again(&mut heap).unwrap();
+    let block = allocate(&mut heap, 16).unwrap();
+    assert_eq!((block, runs(&heap)), (heap.ledger.layout.chunks, 1));
+    let mut transaction = heap.begin();
+    transaction.free(crate::Off::<u8>::new(block)).unwrap();
+    let _ = transaction.seal().unwrap();
+    assert_eq!(runs(&heap), 0);
+
+    // Without checksums it may be a bitmap that was lost.
+    let mut heap = Heap::volatile(2 << 20).unwrap();
+    leave_empty_run(&mut heap);
+    assert!(matches!(open_again(&mut heap), Err(HeapError::DamagedTable(_))));
+}
