@@ -68,6 +68,10 @@ pub(crate) struct Session {
     contact: std::cell::Cell<Time>,
 }
 
+fn is_media_failure(status: Status) -> bool {
+    matches!(status, Status::READ_ONLY | Status::MEDIA_FAILED | Status::CORRUPT | Status::NO_SPACE)
+}
+
 /// Lives until all rounds of the slot are done.
 pub(crate) async fn live(env: SimEnv, shared: Rc<Shared>, slot: usize) {
     let client = Client::new(env, shared, slot);
@@ -117,12 +121,10 @@ impl Client {
     /// Whether an answer means that the engine's media have failed, at a time when they may have.
     pub fn is_sick(&self, status: Status) -> bool {
         let model = self.shared.model.borrow();
-        let failed =
-            matches!(status, Status::READ_ONLY | Status::MEDIA_FAILED | Status::CORRUPT | Status::NO_SPACE);
         // A page of a heap that was tampered with fails whatever lies on it.
         let is_tampered =
             status == Status::BAD_CHECKSUM && self.shared.plan.storage == crate::plan::Storage::Tampered;
-        (failed || is_tampered) && model.may_be_sick()
+        (is_media_failure(status) || is_tampered) && model.may_be_sick()
     }
 
     /// Waits until media are sound again.
@@ -322,13 +324,17 @@ impl Session {
         self.client.own().parked.borrow().as_ref().is_some_and(|parked| parked.key == self.key)
     }
 
+    fn sick(&self) -> Trouble {
+        self.client.shared.model.borrow_mut().handles[self.key].unsure = true;
+        Trouble::Sick
+    }
+
     /// What an error means, after it was judged.
     pub fn trouble(&self, what: &str, status: Status, message: &str) -> Trouble {
         let client = &self.client;
         client.log(|| format!("handle {} {what}: {message}", self.key));
         if client.is_sick(status) {
-            client.shared.model.borrow_mut().handles[self.key].unsure = true;
-            return Trouble::Sick;
+            return self.sick();
         }
         let mut model = client.shared.model.borrow_mut();
         let known = &model.handles[self.key];

@@ -113,6 +113,10 @@ impl Member {
         self.client.shared.crowd.borrow().rounds[self.number]
     }
 
+    pub(super) fn log(&self, line: impl FnOnce() -> String) {
+        self.client.log(|| format!("member {}: {}", self.number, line()));
+    }
+
     pub(super) fn violate(&self, rule: Rule, story: String) {
         self.client.shared.model.borrow_mut().violate(rule, story);
     }
@@ -120,7 +124,7 @@ impl Member {
     /// A handle may be evicted after a silence, and media may have failed; nothing else is a reason to refuse anything.
     async fn judge(&self, error: &DsmError) {
         let client = &self.client;
-        client.log(|| format!("member {}: {error}", self.number));
+        self.log(|| error.to_string());
         match error.status() {
             Status::BAD_HANDLE | Status::STALE_HANDLE | Status::INTERRUPTED => client.think().await,
             status if client.is_sick(status) => client.recovery().await,
@@ -182,9 +186,9 @@ impl Member {
         let (crowd, target) = (&self.client.shared.crowd, self.client.roll(2) as usize);
         let next = crowd.borrow_mut().registers[self.number][target].next();
         let record = UpdateRecord::Value { key: &[self.number as u8], value: &next.to_le_bytes() };
-        self.client.log(|| format!("member {}: sends {next} to target {target}", self.number));
+        self.log(|| format!("sends {next} to target {target}"));
         put(&open.io, target as u32, &[record]).await?;
-        self.client.log(|| format!("member {}: {next} is on target {target}", self.number));
+        self.log(|| format!("{next} is on target {target}"));
         crowd.borrow_mut().registers[self.number][target].is_at_least(next);
         Ok(())
     }
@@ -192,7 +196,7 @@ impl Member {
     async fn read_register(&self, open: &Open) -> Result<(), DsmError> {
         let (member, target) = (self.client.roll(MEMBERS as u64) as usize, self.client.roll(2) as usize);
         let before = self.client.shared.crowd.borrow().registers[member][target].clone();
-        self.client.log(|| format!("member {}: reads number of {member} on target {target}", self.number));
+        self.log(|| format!("reads number of {member} on target {target}"));
         let found = number(&open.io, target as u32, NOW, &[member as u8]).await?.unwrap_or(0);
         self.check_register(&before, member, target, found);
         Ok(())

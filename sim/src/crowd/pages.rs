@@ -28,9 +28,12 @@ impl Member {
                 _ => {}
             }
             let file = open.fs.create(&draft, Attributes::new(0o600, 0, 0)).await?;
+            self.log(|| format!("writes {draft}: {}", runs_of(&bytes)));
             file.write_at(0, &bytes).await?;
+            self.log(|| format!("closes {draft}"));
             file.close().await?;
-            open.fs.rename(&draft, page).await
+            self.log(|| format!("renames {draft} to {page}"));
+            open.fs.rename(&draft, &page).await.inspect(|()| self.log(|| format!("has published {page}")))
         };
         match published.await {
             // What an earlier life had asked for may come late, and take the draft away.
@@ -47,6 +50,7 @@ impl Member {
             Err(error) if error.errno() == errno::ENOENT => return Ok(()),
             file => file.map_err(of_files)?,
         };
+        self.log(|| format!("has opened {page}"));
         let mut first: Option<Vec<u8>> = None;
         for _ in 0..2 + self.client.roll(3) {
             let bytes = match read(&file).await {
@@ -61,8 +65,8 @@ impl Member {
             let whole = bytes.first().is_some_and(|stamp| bytes.iter().all(|byte| byte == stamp));
             self.client.shared.model.borrow_mut().comparisons += 1;
             if !whole || first.as_ref().is_some_and(|first| *first != bytes) {
-                let (now, before) = (bytes.len(), first.as_ref().map(Vec::len));
-                let story = format!("{page} is open and changes: {now} bytes now, {before:?} before");
+                let (now, before) = (runs_of(&bytes), first.as_deref().map(runs_of));
+                let story = format!("{page} is open and changes: {now} now, {before:?} before");
                 self.violate(Rule::OpenFiles, story);
             }
             first = Some(bytes);
@@ -70,6 +74,12 @@ impl Member {
         }
         file.close().await.map_err(of_files)
     }
+}
+
+/// Such as "4096 × 7, 100 × 0".
+fn runs_of(bytes: &[u8]) -> String {
+    let runs = bytes.chunk_by(|one, next| one == next).map(|run| format!("{} × {}", run.len(), run[0]));
+    runs.collect::<Vec<_>>().join(", ")
 }
 
 async fn read(file: &File<Container<SimEnv>>) -> Result<Vec<u8>, FsError> {

@@ -557,6 +557,11 @@ impl Model {
         self.sick || self.engine_life <= self.sick_life + lives
     }
 
+    /// Whether media have failed in this life of the engine, or a later one.
+    pub fn was_sick_since(&self, life: u64) -> bool {
+        self.sick_life >= life
+    }
+
     fn container_of(&mut self, handle: HandleKey) -> &mut ContainerModel {
         &mut self.containers[self.handles[handle].container]
     }

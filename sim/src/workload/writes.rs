@@ -4,7 +4,7 @@ use daos_dsr::client::{Array, Document, DsrError, Kv};
 use daos_types::{Epoch, EpochRange, ObjectType};
 use daos_xstream::{IoBuffer, join_all, rpc::Status};
 
-use super::{Session, Trouble};
+use super::{Session, Trouble, is_media_failure};
 use crate::{
     model::{CommitKey, Cover, SnapshotModel, content},
     objects::{Part, RANGE_BYTES, RANGES},
@@ -143,6 +143,7 @@ impl Session {
                 self.key
             )
         });
+        let life = self.client.shared.model.borrow().engine_life;
         let result = self.issue(Epoch(epoch), &part, &cover, length, (change, durable)).await;
         match result {
             Ok(()) => {
@@ -150,6 +151,14 @@ impl Session {
                 let mut model = self.client.shared.model.borrow_mut();
                 model.changed(self.key, before, part.object, change, durable);
                 Ok(())
+            }
+            // One of its parts may be refused at once, while another one outlasts many crashes.
+            Err(DsrError::Target { status, .. })
+                if is_media_failure(Status(status))
+                    && self.client.shared.model.borrow().was_sick_since(life) =>
+            {
+                self.client.log(|| format!("handle {} change {change}: media have failed", self.key));
+                Err(self.sick())
             }
             Err(error) => Err(self.dsr_trouble(&format!("change {change} at epoch {epoch}"), &error)),
         }
