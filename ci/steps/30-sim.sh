@@ -44,6 +44,8 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
         sim --seed 3781051
         # The device fails to read a bitmap of a heap's allocator, and the engine restarts.
         sim --seed 7710840
+        # A crash takes back the rename that has replaced a file.
+        sim --seed 7720018
         ;;
     cluster)
         # In parts: some 20 MB of a run with several engines are given back only when the program ends.

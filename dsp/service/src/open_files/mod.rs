@@ -30,6 +30,8 @@ pub const UNREAD_NOTES: Defect = Defect::Named("unread-notes");
 pub const OVERTAKEN_OPEN: Defect = Defect::Named("overtaken-open");
 /// A canary: a client that stores a size misses a writer that has come and gone since it asked the array.
 pub const UNNOTICED_USE: Defect = Defect::Named("unnoticed-use");
+/// A canary: the data of a file is removed before the transaction that removes the file is on media.
+pub const UNSTORED_NOTE: Defect = Defect::Named("unstored-note");
 
 /// Has every target of this xstream keep uses and notes.
 pub fn offer<E: Env>(env: &E) {

@@ -10,6 +10,7 @@
 //! * A transaction that must not touch an object in use is refused, or the use begins after it.
 //! * Uses and notes count against the limits of the [ledger](super::ledger).
 //! * What a note wants removed is removed once, after the last use, also if the engine ends in between.
+//! * Nothing is removed before the note is on media. Until then a crash takes back the transaction that has left it.
 //! * Its parts in documents go first, and pass the [gate](daos_dsm_target::Gate). So whoever finds an entry, or holds its lease, has its data.
 //!
 //! Files are opened all the time, mostly for a moment. So a use is written down only when it has lasted for a while, and a crash
@@ -34,7 +35,7 @@ use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    OVERTAKEN_OPEN, OpenFiles, UNNOTICED_USE,
+    OVERTAKEN_OPEN, OpenFiles, UNNOTICED_USE, UNSTORED_NOTE,
     ledger::Resource,
     notes::put_note,
     table::{InUse, Key, State, Users, Uses, key_of_use, uses},
@@ -384,6 +385,10 @@ impl<E: Env> OpenFiles<E> {
         (container, object): Key,
         removal: &[u8],
     ) -> Result<(), Refusal> {
+        let vpool = self.host.vpool(pool)?;
+        if !removal.is_empty() && !self.env.has_defect(UNSTORED_NOTE) {
+            let _ = vpool.flush().await?;
+        }
         let mut parts = if removal.is_empty() { Vec::new() } else { parse_parts(removal)? };
         let walk = parts.iter().find_map(Walk::of_part).filter(|_| object.object_type() == ObjectType::Array);
         parts.retain(|part| Walk::of_part(part).is_none());
@@ -400,7 +405,6 @@ impl<E: Env> OpenFiles<E> {
         if let Some(walk) = walk {
             self.remove_array((pool, container), object, walk).await?;
         }
-        let vpool = self.host.vpool(pool)?;
         let store = vpool.container_open(container)?;
         let (users, key) = (self.users_of(pool)?, (container, object));
         let forget = || {

@@ -14,7 +14,7 @@ use daos_dsp::{
     Attributes, Changes, Edit, File, FileOptions, FormatOptions, Fs, Kind, NewEntry, Options, UNSIZED_CUT,
     errno,
 };
-use daos_dsp_service::{EARLY_WIDTH_REMOVAL, NARROW_REMOVAL};
+use daos_dsp_service::{EARLY_WIDTH_REMOVAL, NARROW_REMOVAL, UNSTORED_NOTE};
 use daos_dsr::{
     class::{SX, class_by_name},
     client::{Array, Container, Epochs, ObjectList, TargetObjects, UNGUARDED_CUT, places_of},
@@ -345,6 +345,48 @@ fn a_home_that_fails_between_two_batches_begins_again() {
     };
     assert!(leaves_nothing(1, None) && leaves_nothing(3, None));
     assert!(!leaves_nothing(1, Some(EARLY_WIDTH_REMOVAL)));
+}
+
+/// The file came back with zeros behind its first block (seed 7720018).
+#[test]
+fn a_removal_that_a_crash_takes_back_leaves_the_data() {
+    const CELLS: [u64; 3] = [1, 16, 17];
+    let is_whole_or_gone = |seed, replaces: bool, canary: Option<Defect>| {
+        let cluster = Cluster::new(seed, 4);
+        canary.into_iter().for_each(|canary| cluster.sim.plant(canary));
+        let (object, [home, ..]) =
+            cluster.run(&cluster.client(), async |tree| file_apart(&tree, &CELLS).await);
+        let (client, engine, is_removing) =
+            (cluster.client(), cluster.engines[home].clone(), Rc::new(Cell::new(false)));
+        let has_begun = is_removing.clone();
+        cluster.begin(&client, move |tree| {
+            let (engine, is_removing) = (engine.clone(), is_removing.clone());
+            async move {
+                tree.fs.create("/new", attributes()).await.expect("made").close().await.expect("closed");
+                tree.sleep(Duration::from_secs(1)).await;
+                engine.disk().hang(Duration::from_millis(200));
+                is_removing.set(true);
+                let removed = match replaces {
+                    true => tree.fs.rename("/new", "/file").await,
+                    false => tree.fs.unlink("/file").await,
+                };
+                panic!("it has not waited for the disk: {removed:?}");
+            }
+        });
+        cluster.sim.run_until(MINUTE, || has_begun.get()).expect("it begins");
+        cluster.sim.run_for(Duration::from_millis(100)).expect("it runs");
+        client.kill(Loss::Process);
+        cluster.restart_rank(home, Loss::Power);
+        cluster.sim.run_for(Duration::from_secs(15)).expect("it runs");
+        cluster.run(&cluster.client(), async move |tree| match tree.fs.open("/file").await {
+            Ok(file) if file.object() == object => cells_of(&file, CELLS).await == CELLS,
+            _ => is_gone(&tree, object).await,
+        })
+    };
+    for replaces in [false, true] {
+        assert!([1, 3, 5, 7].into_iter().all(|seed| is_whole_or_gone(seed, replaces, None)));
+        assert!(![1, 3, 5, 7].into_iter().all(|seed| is_whole_or_gone(seed, replaces, Some(UNSTORED_NOTE))));
+    }
 }
 
 /// Its batch is broken off, and a later round begins again.
