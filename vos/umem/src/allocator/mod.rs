@@ -7,13 +7,14 @@
 //! * The bitmap of a chunk that is no run is all zeros, as are bits beyond a run's last block.
 //! * A run always has an allocated block at the end of a transaction: an empty one goes back to the free chunks. So the
 //!   free space after everything is freed is that before anything was allocated. Releases up to 0.3.0 could leave an
-//!   empty run in a heap with a log, so opening accepts one there.
+//!   empty run in a heap with a log, so opening accepts one there, and counts it as full.
 //! * A block freed by a transaction is allocated again only after that transaction was sealed.
-//! * No block is allocated on a damaged page.
+//! * No block is allocated on a damaged page. No space is given up for a page that may come back.
 //!
 //! An allocation from a run changes one word of a bitmap, and so does a free. In an added zone the summary changes, too.
 
 mod classes;
+mod skipped;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ use std::{mem::offset_of, ops::Range};
 
 pub(crate) use classes::CLASS_BYTES;
 use classes::{blocks, class_of};
+use skipped::{Skipped, is_of_a_page};
 pub use survey::{ClassUsage, Usage};
 use zerocopy::IntoBytes;
 use zones::{Zone, ZoneSet, Zones, bit_of, chunks_of};
@@ -139,14 +141,42 @@ impl Allocator {
     }
 
     fn allocate_small(&mut self, ledger: &mut Ledger, class: u8) -> Result<(u64, u64), HeapError> {
-        loop {
-            let cursor = match self.cursors[usize::from(class)] {
-                Some(cursor) => cursor,
-                None => self.next_run(ledger, class)?,
-            };
+        if let Some(cursor) = self.cursors[usize::from(class)] {
             match self.take_block(ledger, class, cursor) {
-                Err(HeapError::DamagedPage(_) | HeapError::UnreadablePage(_)) => {
-                    self.retire(class, cursor.chunk)
+                Err(error) if is_of_a_page(error) => self.cursors[usize::from(class)] = None,
+                taken => return taken,
+            }
+        }
+        self.skipping(|allocator, skipped| allocator.allocate_in_next_run(ledger, class, skipped))
+    }
+
+    /// Makes a search that goes past pages which cannot be loaded.
+    #[cold]
+    fn skipping<T>(&mut self, search: impl FnOnce(&mut Self, &mut Skipped) -> T) -> T {
+        let mut skipped = Skipped::default();
+        let found = search(self, &mut skipped);
+        skipped.put_back(&mut self.zones);
+        found
+    }
+
+    fn allocate_in_next_run(
+        &mut self,
+        ledger: &mut Ledger,
+        class: u8,
+        skipped: &mut Skipped,
+    ) -> Result<(u64, u64), HeapError> {
+        loop {
+            let cursor = self.next_run(ledger, class, skipped)?;
+            match self.take_block(ledger, class, cursor) {
+                Err(error) if is_of_a_page(error) => {
+                    let (zone, partial) = bit_of(cursor.chunk);
+                    skipped.note(
+                        ledger,
+                        error,
+                        zone,
+                        Zone { partial, classes: 1 << class, ..Zone::default() },
+                    )?;
+                    self.zones.change(zone, |zone| zone.partial &= !partial);
                 }
                 taken => return taken,
             }
@@ -180,28 +210,27 @@ impl Allocator {
         Ok((offset, size.into()))
     }
 
-    /// Allocates no more from a run that has met a damaged page.
-    #[cold]
-    fn retire(&mut self, class: u8, chunk: u32) {
-        let (zone, bit) = bit_of(chunk);
-        self.zones.change(zone, |zone| zone.partial &= !bit);
-        self.cursors[usize::from(class)] = None;
-    }
-
     /// The lowest run of `class` with a free block, or a new one.
-    fn next_run(&mut self, ledger: &mut Ledger, class: u8) -> Result<Cursor, HeapError> {
+    fn next_run(
+        &mut self,
+        ledger: &mut Ledger,
+        class: u8,
+        skipped: &mut Skipped,
+    ) -> Result<Cursor, HeapError> {
         while let Some(zone) = self.zones.first_of_class(class) {
             for chunk in chunks_of(zone, self.zones.get(zone).partial) {
                 match entry(ledger, chunk) {
                     Ok(usage) if usage == (Use::Run { class }) => return Ok(Cursor { chunk, word: 0 }),
-                    Ok(_) | Err(HeapError::DamagedPage(_) | HeapError::UnreadablePage(_)) => {}
-                    Err(error) => return Err(error),
+                    Ok(_) => {}
+                    Err(error) => {
+                        skipped.note(ledger, error, zone, Zone { classes: 1 << class, ..Zone::default() })?
+                    }
                 }
             }
             self.zones.change(zone, |zone| zone.classes &= !(1 << class));
         }
         let size = CLASS_BYTES[usize::from(class)];
-        let chunk = self.new_run(ledger, class)?;
+        let chunk = self.take_chunks(ledger, Use::Run { class }, size.into(), skipped)?;
         let (zone, bit) = bit_of(chunk);
         self.zones.change(zone, |zone| {
             zone.spare_bytes = zone.spare_bytes.saturating_add(blocks(class) * size);
@@ -211,40 +240,11 @@ impl Allocator {
         Ok(Cursor { chunk, word: 0 })
     }
 
-    /// Makes a run of the lowest free chunk whose bitmap can be read. Any other run would stay empty.
-    fn new_run(&mut self, ledger: &mut Ledger, class: u8) -> Result<u32, HeapError> {
-        let mut refusal = HeapError::NoSpace(CLASS_BYTES[usize::from(class)].into());
-        let mut passed_over = Vec::new();
-        let found = loop {
-            let Some(chunk) = self.find_chunks(ledger, 1)? else { break Err(refusal) };
-            match ledger.word(self.layout.bitmap(chunk)) {
-                Ok(_) if self.take_chunks(ledger, Use::Run { class }, chunk..chunk + 1)? => break Ok(chunk),
-                Ok(_) => {}
-                Err(HeapError::DamagedPage(_)) => self.withdraw(chunk..chunk + 1),
-                Err(error @ HeapError::UnreadablePage(_)) => {
-                    self.withdraw(chunk..chunk + 1);
-                    passed_over.push(chunk);
-                    refusal = error;
-                }
-                Err(error) => return Err(error),
-            }
-        };
-        // The device may recover. After an early return, the abort of the transaction does the same.
-        for (zone, bit) in passed_over.into_iter().map(bit_of) {
-            self.zones.change(zone, |zone| zone.free |= bit);
-        }
-        found
-    }
-
     fn allocate_large(&mut self, ledger: &mut Ledger, bytes: u64) -> Result<(u64, u64), HeapError> {
-        let no_space = HeapError::NoSpace(bytes);
-        let chunks = u32::try_from(bytes.div_ceil(CHUNK_BYTES)).map_err(|_| no_space)?;
-        let chunk = loop {
-            let chunk = self.find_chunks(ledger, chunks)?.ok_or(no_space)?;
-            if self.take_chunks(ledger, Use::Extent { chunks }, chunk..chunk + chunks)? {
-                break chunk;
-            }
-        };
+        let chunks = u32::try_from(bytes.div_ceil(CHUNK_BYTES)).map_err(|_| HeapError::NoSpace(bytes))?;
+        let usage = Use::Extent { chunks };
+        let chunk =
+            self.skipping(|allocator, skipped| allocator.take_chunks(ledger, usage, bytes, skipped))?;
         for part in chunk..chunk + chunks {
             let add = |zone: &mut Zone| zone.used_bytes = zone.used_bytes.saturating_add(CHUNK_BYTES as u32);
             self.zones.change(part / ZONE_CHUNKS, add);
@@ -263,31 +263,42 @@ impl Allocator {
         Ok(None)
     }
 
-    /// Gives free chunks a use. `false`: their entry is on a damaged page. Such chunks are lost, but others can be had.
+    /// Gives the lowest free chunks in a row a use, for a block of `bytes`. Returns the first one.
     fn take_chunks(
         &mut self,
         ledger: &mut Ledger,
         usage: Use,
-        chunks: Range<u32>,
-    ) -> Result<bool, HeapError> {
-        let entered = match ledger.set_word(self.layout.chunk_entry(chunks.start), usage.to_entry()) {
-            Err(HeapError::DamagedPage(_)) => false,
-            entered => entered.map(|()| true)?,
-        };
-        self.withdraw(chunks.clone());
-        if entered {
-            let (start, end) = (chunk_start(chunks.start), chunk_start(chunks.end));
-            ledger.arena.note_end(end);
-            ledger.arena.claim(start, end - start);
+        bytes: u64,
+        skipped: &mut Skipped,
+    ) -> Result<u32, HeapError> {
+        let count = if let Use::Extent { chunks } = usage { chunks } else { 1 };
+        loop {
+            let Some(chunk) = self.find_chunks(ledger, count)? else {
+                // `NoSpace` tells the caller to try the reserve.
+                let failure = skipped.error().filter(|_| self.chunks_left() == 0);
+                return Err(failure.unwrap_or(HeapError::NoSpace(bytes)));
+            };
+            let entered = self.enter(ledger, chunk, usage);
+            for (zone, free) in (chunk..chunk + count).map(bit_of) {
+                if let Err(error) = entered {
+                    skipped.note(ledger, error, zone, Zone { free, ..Zone::default() })?;
+                }
+                self.zones.change(zone, |zone| zone.free &= !free);
+            }
+            if entered.is_ok() {
+                ledger.arena.note_end(chunk_start(chunk + count));
+                ledger.arena.claim(chunk_start(chunk), u64::from(count) * CHUNK_BYTES);
+                return Ok(chunk);
+            }
         }
-        Ok(entered)
     }
 
-    /// Takes chunks out of the free ones.
-    fn withdraw(&mut self, chunks: Range<u32>) {
-        for (zone, bit) in chunks.map(bit_of) {
-            self.zones.change(zone, |zone| zone.free &= !bit);
+    /// Writes the entry of a free chunk, but not that of a run whose bitmap cannot be read: it would stay empty.
+    fn enter(&self, ledger: &mut Ledger, chunk: u32, usage: Use) -> Result<(), HeapError> {
+        if matches!(usage, Use::Run { .. }) {
+            ledger.word(self.layout.bitmap(chunk))?;
         }
+        ledger.set_word(self.layout.chunk_entry(chunk), usage.to_entry())
     }
 
     /// Makes the arena longer by a zone, if it may grow.

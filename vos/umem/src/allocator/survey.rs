@@ -111,7 +111,7 @@ fn unless_damaged<T>(read: Result<T, HeapError>) -> Result<Option<T>, HeapError>
     }
 }
 
-/// How many blocks of a run are in use. None is damage, unless the checksum of a page vouches for the bitmap.
+/// How many blocks of a run are in use: at least one.
 fn blocks_used(ledger: &Ledger, chunk: u32, class: u8) -> Result<u32, HeapError> {
     let (damaged, count, mut used) = (HeapError::DamagedTable(chunk_start(chunk)), blocks(class), 0);
     for word in 0..count.div_ceil(64) {
@@ -121,7 +121,12 @@ fn blocks_used(ledger: &Ledger, chunk: u32, class: u8) -> Result<u32, HeapError>
         }
         used += bits.count_ones();
     }
-    if used == 0 && ledger.arena.residency().is_none() { Err(damaged) } else { Ok(used) }
+    match used {
+        // An older release may have left it. But its bitmap may be lost as well, so nothing of it is handed out.
+        0 if ledger.arena.residency().is_some() => Ok(count),
+        0 => Err(damaged),
+        used => Ok(used),
+    }
 }
 
 impl Allocator {

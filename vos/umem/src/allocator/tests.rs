@@ -1,4 +1,4 @@
-//! The allocator beside pages of its bitmaps that cannot be loaded.
+//! The allocator beside pages that cannot be loaded.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -30,9 +30,13 @@ impl Source for Device {
 
 /// An empty heap of 2 MiB, whose first `pages` of bitmaps fail.
 fn heap_with(pages: u64, damage: Option<Damage>) -> (Heap, Rc<Device>) {
+    let first = Layout::new(2 << 20, 0).unwrap().bitmap_table / PAGE_BYTES;
+    heap_failing_at(first..first + pages, damage)
+}
+
+fn heap_failing_at(pages: Range<u64>, damage: Option<Damage>) -> (Heap, Rc<Device>) {
     let layout = Layout::new(2 << 20, 0).unwrap();
-    let first = layout.bitmap_table / PAGE_BYTES;
-    let device = Rc::new(Device { pages: first..first + pages, damage: Cell::new(damage) });
+    let device = Rc::new(Device { pages, damage: Cell::new(damage) });
     let residency = Residency::new(&PageCache::new(u64::MAX), device.clone());
     let mut arena = Arena::paged(layout.arena_bytes, residency).unwrap();
     format(&mut arena, &layout);
@@ -43,6 +47,14 @@ fn allocate(heap: &mut Heap, bytes: u64) -> Result<u64, HeapError> {
     let mut transaction = heap.begin();
     let block = transaction.allocate_bytes(bytes)?;
     transaction.seal().map(|_| block.raw())
+}
+
+/// Makes a run of the first chunk in the tables alone.
+fn make_run(heap: &mut Heap, class: u8, bits: u64) {
+    let (layout, chunk) = (heap.ledger.layout, heap.ledger.layout.first_chunks().start);
+    heap.ledger.set_word(layout.chunk_entry(chunk), Use::Run { class }.to_entry()).unwrap();
+    heap.ledger.set_word(layout.bitmap(chunk), bits).unwrap();
+    let _ = heap.ledger.seal(false).unwrap();
 }
 
 fn open_again(heap: &mut Heap) -> Result<(), HeapError> {
@@ -83,25 +95,48 @@ fn unreadable_bitmaps_are_not_taken_for_a_full_heap() {
 }
 
 #[test]
-fn an_empty_run_of_an_older_release_is_used_and_freed() {
-    let leave_empty_run = |heap: &mut Heap| {
-        let (layout, class) = (heap.ledger.layout, class_of(16, 1).unwrap());
-        let entry = layout.chunk_entry(layout.first_chunks().start);
-        heap.ledger.set_word(entry, Use::Run { class }.to_entry()).unwrap();
-        let _ = heap.ledger.seal(false).unwrap();
-    };
-    let (mut heap, _) = heap_with(0, None);
-    leave_empty_run(&mut heap);
-    open_again(&mut heap).unwrap();
-    let block = allocate(&mut heap, 16).unwrap();
-    assert_eq!((block, runs(&heap)), (heap.ledger.layout.chunks, 1));
-    let mut transaction = heap.begin();
-    transaction.free(crate::Off::<u8>::new(block)).unwrap();
-    let _ = transaction.seal().unwrap();
-    assert_eq!(runs(&heap), 0);
+fn a_page_that_a_replica_may_have_costs_no_chunks() {
+    let (mut heap, device) = heap_with(1, Some(Damage::CorruptHere));
+    allocate(&mut heap, 16).unwrap();
+    device.damage.set(None);
+    assert_eq!(allocate(&mut heap, 1024), Ok(heap.ledger.layout.chunks));
+}
 
-    // Without checksums it may be a bitmap that was lost.
+/// In added zones the loss was stored with the summary.
+#[test]
+fn a_run_with_an_unreadable_page_is_used_again() {
+    let layout = Layout::new(2 << 20, 0).unwrap();
+    let page = layout.chunks / PAGE_BYTES;
+    let (mut heap, device) = heap_failing_at(page..page + 1, Some(Damage::Unreadable));
+    let class = class_of(1024, 1).unwrap();
+    make_run(&mut heap, class, 1);
+    open_again(&mut heap).unwrap();
+    assert_eq!(allocate(&mut heap, 1024), Ok(layout.chunks + CHUNK_BYTES));
+    device.damage.set(None);
+    let rest: Vec<u64> = (0..blocks(class)).map(|_| allocate(&mut heap, 1024).unwrap()).collect();
+    assert_eq!(rest.last(), Some(&(layout.chunks + 1024)));
+}
+
+#[test]
+fn the_reserve_is_offered_beside_unreadable_bitmaps() {
+    let (mut heap, _) = heap_with(3, Some(Damage::Unreadable));
+    heap.set_reserve(8 * CHUNK_BYTES);
+    assert_eq!(allocate(&mut heap, 16), Err(HeapError::NoSpace(16)));
+    let mut transaction = heap.begin();
+    transaction.use_reserve();
+    transaction.allocate_bytes(16).unwrap();
+}
+
+#[test]
+fn an_empty_run_of_an_older_release_counts_as_full() {
+    let class = class_of(16, 1).unwrap();
+    let (mut heap, _) = heap_with(0, None);
+    make_run(&mut heap, class, 0);
+    open_again(&mut heap).unwrap();
+    assert_eq!(allocate(&mut heap, 16), Ok(heap.ledger.layout.chunks + CHUNK_BYTES));
+
+    // No release has left one in another kind of heap.
     let mut heap = Heap::volatile(2 << 20).unwrap();
-    leave_empty_run(&mut heap);
+    make_run(&mut heap, class, 0);
     assert!(matches!(open_again(&mut heap), Err(HeapError::DamagedTable(_))));
 }
