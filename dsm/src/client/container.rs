@@ -154,7 +154,7 @@ impl<E: Env> ContainerHandle<E> {
         let (opened, levels) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
-                failed_opens::close_failed_open(pool, handle, &error);
+                failed_opens::close_failed_open(pool, handle);
                 return Err(error);
             }
         };

@@ -14,16 +14,16 @@ use crate::{
 const REPEATS_MAX: u32 = 8;
 
 /// Works in the background. The disk that has left the open in doubt may fail the close, too.
-pub(super) fn close_failed_open<E: Env>(pool: PoolHandle<E>, handle: Uuid, failure: &DsmError) {
-    let repeats = if failure.nothing_changed() { 0 } else { REPEATS_MAX };
+/// A clear refusal proves nothing: an attempt before it may have opened the handle.
+pub(super) fn close_failed_open<E: Env>(pool: PoolHandle<E>, handle: Uuid) {
     let env = pool.caller().env().clone();
     env.scheduler().spawn(Class::Foreground, "close in doubt", async move {
         let clock = pool.caller().env().clock();
-        for attempt in 0..=repeats {
+        for attempt in 0..=REPEATS_MAX {
             let closed = pool.call_with::<_, ()>(handle, module::CONTAINER, container::CLOSE, &()).await;
             let is_sick =
                 |error: DsmError| matches!(error.status(), Status::READ_ONLY | Status::MEDIA_FAILED);
-            if attempt == repeats || !closed.is_err_and(is_sick) {
+            if attempt == REPEATS_MAX || !closed.is_err_and(is_sick) {
                 return;
             }
             clock.sleep_until(clock.now() + Duration::from_secs(1 << attempt)).await;
