@@ -217,10 +217,15 @@ impl Allocator {
         class: u8,
         skipped: &mut Skipped,
     ) -> Result<Cursor, HeapError> {
-        while let Some(zone) = self.zones.first_of_class(class) {
+        while let Some(zone) = self.zones.first_of_class(class).filter(|_| !skipped.are_many()) {
             for chunk in chunks_of(zone, self.zones.get(zone).partial) {
                 match entry(ledger, chunk) {
-                    Ok(usage) if usage == (Use::Run { class }) => return Ok(Cursor { chunk, word: 0 }),
+                    Ok(usage) if usage == (Use::Run { class }) => {
+                        // An empty one may have lost its bitmap.
+                        if is_empty(ledger, self.layout.bitmap(chunk), blocks(class)) != Ok(true) {
+                            return Ok(Cursor { chunk, word: 0 });
+                        }
+                    }
                     Ok(_) => {}
                     Err(error) => {
                         skipped.note(ledger, error, zone, Zone { classes: 1 << class, ..Zone::default() })?
@@ -275,7 +280,7 @@ impl Allocator {
         loop {
             let Some(chunk) = self.find_chunks(ledger, count)? else {
                 // `NoSpace` tells the caller to try the reserve.
-                let failure = skipped.error().filter(|_| self.chunks_left() == 0);
+                let failure = skipped.of_chunks.filter(|_| self.chunks_left() == 0);
                 return Err(failure.unwrap_or(HeapError::NoSpace(bytes)));
             };
             let entered = self.enter(ledger, chunk, usage);

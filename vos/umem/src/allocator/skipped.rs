@@ -5,7 +5,7 @@
 use super::zones::{Zone, Zones};
 use crate::{HeapError, ledger::Ledger};
 
-/// After so many pages that may come back, the device counts as failing. Each of them costs a read.
+/// After so many pages that may come back, a new run is made. Each of them costs a read.
 const PAGES_MAX: usize = 16;
 
 /// Whether an error is about one page, so that other places may do.
@@ -19,12 +19,14 @@ pub(super) fn is_of_a_page(error: HeapError) -> bool {
 pub(super) struct Skipped {
     /// Zones, and the bits of their summaries.
     bits: Vec<(u32, Zone)>,
-    /// One for each page.
+    /// One for each of the first pages.
     errors: Vec<HeapError>,
+    /// Why free chunks were skipped, if some were.
+    pub of_chunks: Option<HeapError>,
 }
 
 impl Skipped {
-    /// The caller is about to clear `bits` of a zone's summary because of `error`. That is returned if the search has to end.
+    /// The caller is about to clear `bits` of a zone's summary because of `error`. That is returned unless it is about a page.
     pub fn note(
         &mut self,
         ledger: &Ledger,
@@ -35,17 +37,19 @@ impl Skipped {
         match error {
             HeapError::DamagedPage(place) if !ledger.arena.awaits_replica(place) => return Ok(()),
             _ if !is_of_a_page(error) => return Err(error),
-            _ if self.errors.contains(&error) => {}
-            _ if self.errors.len() == PAGES_MAX => return Err(error),
+            _ if self.are_many() || self.errors.contains(&error) => {}
             _ => self.errors.push(error),
+        }
+        if bits.free != 0 {
+            self.of_chunks = Some(error);
         }
         self.bits.push((zone, bits));
         Ok(())
     }
 
-    /// Why something was skipped, if it was.
-    pub fn error(&self) -> Option<HeapError> {
-        self.errors.first().copied()
+    /// Whether the search should leave the other runs alone.
+    pub fn are_many(&self) -> bool {
+        self.errors.len() == PAGES_MAX
     }
 
     /// Sets the bits again.

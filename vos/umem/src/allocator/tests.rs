@@ -30,12 +30,12 @@ impl Source for Device {
 
 /// An empty heap of 2 MiB, whose first `pages` of bitmaps fail.
 fn heap_with(pages: u64, damage: Option<Damage>) -> (Heap, Rc<Device>) {
-    let first = Layout::new(2 << 20, 0).unwrap().bitmap_table / PAGE_BYTES;
-    heap_failing_at(first..first + pages, damage)
+    let layout = Layout::new(2 << 20, 0).unwrap();
+    let first = layout.bitmap_table / PAGE_BYTES;
+    heap_failing_at(layout, first..first + pages, damage)
 }
 
-fn heap_failing_at(pages: Range<u64>, damage: Option<Damage>) -> (Heap, Rc<Device>) {
-    let layout = Layout::new(2 << 20, 0).unwrap();
+fn heap_failing_at(layout: Layout, pages: Range<u64>, damage: Option<Damage>) -> (Heap, Rc<Device>) {
     let device = Rc::new(Device { pages, damage: Cell::new(damage) });
     let residency = Residency::new(&PageCache::new(u64::MAX), device.clone());
     let mut arena = Arena::paged(layout.arena_bytes, residency).unwrap();
@@ -49,9 +49,9 @@ fn allocate(heap: &mut Heap, bytes: u64) -> Result<u64, HeapError> {
     transaction.seal().map(|_| block.raw())
 }
 
-/// Makes a run of the first chunk in the tables alone.
-fn make_run(heap: &mut Heap, class: u8, bits: u64) {
-    let (layout, chunk) = (heap.ledger.layout, heap.ledger.layout.first_chunks().start);
+/// Makes a run of the chunk with this index, in the tables alone.
+fn make_run(heap: &mut Heap, index: u32, class: u8, bits: u64) {
+    let (layout, chunk) = (heap.ledger.layout, heap.ledger.layout.first_chunks().start + index);
     heap.ledger.set_word(layout.chunk_entry(chunk), Use::Run { class }.to_entry()).unwrap();
     heap.ledger.set_word(layout.bitmap(chunk), bits).unwrap();
     let _ = heap.ledger.seal(false).unwrap();
@@ -107,14 +107,39 @@ fn a_page_that_a_replica_may_have_costs_no_chunks() {
 fn a_run_with_an_unreadable_page_is_used_again() {
     let layout = Layout::new(2 << 20, 0).unwrap();
     let page = layout.chunks / PAGE_BYTES;
-    let (mut heap, device) = heap_failing_at(page..page + 1, Some(Damage::Unreadable));
+    let (mut heap, device) = heap_failing_at(layout, page..page + 1, Some(Damage::Unreadable));
     let class = class_of(1024, 1).unwrap();
-    make_run(&mut heap, class, 1);
+    make_run(&mut heap, 0, class, 1);
     open_again(&mut heap).unwrap();
     assert_eq!(allocate(&mut heap, 1024), Ok(layout.chunks + CHUNK_BYTES));
     device.damage.set(None);
     let rest: Vec<u64> = (0..blocks(class)).map(|_| allocate(&mut heap, 1024).unwrap()).collect();
     assert_eq!(rest.last(), Some(&(layout.chunks + 1024)));
+}
+
+#[test]
+fn many_unreadable_pages_do_not_stop_allocations() {
+    let layout = Layout::new(16 << 20, 0).unwrap();
+    let first = layout.bitmap_table / PAGE_BYTES;
+    let (mut heap, _) = heap_failing_at(layout, first..first + 20, Some(Damage::Unreadable));
+    assert_eq!(allocate(&mut heap, 16), Ok(layout.chunks + 20 * PAGE_CHUNKS * CHUNK_BYTES));
+
+    let first = layout.chunks / PAGE_BYTES;
+    let pages = first..first + 20 * CHUNK_BYTES / PAGE_BYTES;
+    let (mut heap, _) = heap_failing_at(layout, pages, Some(Damage::Unreadable));
+    (0..20).for_each(|run| make_run(&mut heap, run, class_of(16, 1).unwrap(), 1));
+    open_again(&mut heap).unwrap();
+    assert_eq!(allocate(&mut heap, 16), Ok(layout.chunks + 20 * CHUNK_BYTES));
+}
+
+/// The summary of an added zone is stored, and says that the run has room.
+#[test]
+fn a_run_that_has_lost_its_bitmap_hands_nothing_out() {
+    let ((mut heap, _), class) = (heap_with(0, None), class_of(16, 1).unwrap());
+    make_run(&mut heap, 0, class, 1);
+    open_again(&mut heap).unwrap();
+    make_run(&mut heap, 0, class, 0);
+    assert_eq!(allocate(&mut heap, 16), Ok(heap.ledger.layout.chunks + CHUNK_BYTES));
 }
 
 #[test]
@@ -131,12 +156,12 @@ fn the_reserve_is_offered_beside_unreadable_bitmaps() {
 fn an_empty_run_of_an_older_release_counts_as_full() {
     let class = class_of(16, 1).unwrap();
     let (mut heap, _) = heap_with(0, None);
-    make_run(&mut heap, class, 0);
+    make_run(&mut heap, 0, class, 0);
     open_again(&mut heap).unwrap();
     assert_eq!(allocate(&mut heap, 16), Ok(heap.ledger.layout.chunks + CHUNK_BYTES));
 
     // No release has left one in another kind of heap.
     let mut heap = Heap::volatile(2 << 20).unwrap();
-    make_run(&mut heap, class, 0);
+    make_run(&mut heap, 0, class, 0);
     assert!(matches!(open_again(&mut heap), Err(HeapError::DamagedTable(_))));
 }
