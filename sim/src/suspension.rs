@@ -49,6 +49,10 @@ async fn suspend(env: &SimEnv, shared: &Rc<Shared>, rank: u32, away: Duration) -
     shared.hit(Hit::VpoolSuspended);
     // If media fail it is closed all the same.
     let suspended = target.obey(Order::VpoolSuspend { pool }).await;
+    if suspended.is_err() {
+        // What was acknowledged from memory may be gone.
+        shared.model.borrow_mut().crashed();
+    }
     clock.sleep_until(clock.now() + away).await;
     let map = Some(map.changes_since(0));
     for order in [Order::PoolOpen { pool }, Order::MapVersion { pool, version, first, map, lost: Vec::new() }]
