@@ -9,7 +9,7 @@
 //!   free space after everything is freed is that before anything was allocated. Releases up to 0.3.0 could leave an
 //!   empty run in a heap with a log, so opening accepts one there, and counts it as full.
 //! * A block freed by a transaction is allocated again only after that transaction was sealed.
-//! * No block is allocated on a damaged page. No space is given up for a page that may come back.
+//! * No block is allocated on a damaged page. An allocation gives up no space for a page that may come back.
 //!
 //! An allocation from a run changes one word of a bitmap, and so does a free. In an added zone the summary changes, too.
 
