@@ -38,12 +38,20 @@ def differences(engines: Engines, manifest: Manifest) -> Iterator[str]:
         yield from _response("metadata replicas", engines.metadata_replicas(), manifest["metadata_replicas"])
     if "hard_quotas" in manifest:
         yield from _response("hard quotas", _hard_quotas(engines), manifest["hard_quotas"])
+    if "metadata_budgets" in manifest:
+        yield from _response("budgets of metadata", metadata_budgets(engines), manifest["metadata_budgets"])
     if "soft_quotas" in manifest:
         yield from _accounting(engines, manifest)
     if "s3" in manifest:
         yield from _buckets(engines, manifest["s3"])
     if "audit_logs" in manifest:
         yield from _audit_logs(engines.audit_logs(), manifest["audit_logs"])
+
+
+def metadata_budgets(engines: Engines) -> dict[str, int]:
+    """The budget of the user who has one of its own."""
+    quotas = engines.json("dmg", "pool", "list-quotas", POOL)["quotas"]
+    return {quota["name"]: quota["metadata"]["limit"] for quota in quotas if quota["name"] == "games"}
 
 
 def _hard_quotas(engines: Engines) -> dict[str, dict[str, int | None]]:

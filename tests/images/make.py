@@ -11,10 +11,10 @@ import daos
 from cluster import Cluster, wait_until
 
 from images import backups, buckets, quotas, undo
-from images.compare import assert_holds
+from images.compare import assert_holds, metadata_budgets
 from images.engines import ABSENT_RANK, DRAINED_RANK, MANIFEST, ROOT, Engines
 from images.manifest import POOL, Manifest
-from images.writer import Writer, create_container, writing, writing_files
+from images.writer import TreeWriter, Writer, create_container, writing, writing_files
 
 KIB, MIB = 1 << 10, 1 << 20
 
@@ -175,8 +175,8 @@ def begin_drain(engines: Engines) -> None:
 
 
 def store_tenants(engines: Engines, manifest: Manifest) -> None:
-    """Quotas of both kinds, sizes, and buckets."""
-    for store in (quotas.store_hard_quotas, quotas.store_sizes, buckets.store_buckets):
+    """Budgets, quotas of both kinds, sizes, and buckets."""
+    for store in (store_budgets_and_nodes, quotas.store_hard_quotas, quotas.store_sizes, buckets.store_buckets):
         store(engines, manifest)
 
 
@@ -229,6 +229,17 @@ def store_keys(engines: Engines, manifest: Manifest) -> None:
         (ROOT / name).write_text(engines.run("dmg", "user", "add", user).stdout)
     engines.run("dmg", "user", "revoke", "daemon")
     record(engines, manifest, "dmg", "user", "list")
+
+
+def store_budgets_and_nodes(engines: Engines, manifest: Manifest) -> None:
+    """A budget of metadata. In a system also a valid and a revoked key of a node."""
+    engines.run("dmg", "pool", "set-quota", POOL, "--user", "games", "--metadata", "3MiB")
+    manifest["metadata_budgets"] = metadata_budgets(engines)
+    assert manifest["metadata_budgets"]["games"] == 3 * MIB
+    if len(engines.ranks) > 1:
+        for command in (("add", "valid-node"), ("add", "revoked-node"), ("revoke", "revoked-node")):
+            engines.run("dmg", "node", *command)
+        record(engines, manifest, "dmg", "node", "list")
 
 
 def record(engines: Engines, manifest: Manifest, *command: str) -> None:
@@ -312,6 +323,29 @@ def make_five_engines(engines: Engines, manifest: Manifest) -> None:
     assert manifest["moving_vpools"], "the moves have ended too soon; make the image again"
 
 
+def note_formats(engines: Engines, manifest: Manifest) -> None:
+    manifest["store_format"] = max(engines.store_formats(manifest.get("moving_vpools", [])), default=0)
+    manifest["heap_format"] = max(engines.heap_formats(manifest.get("moving_vpools", [])), default=0)
+
+
+def carry_on() -> None:
+    """Writes on in an earlier image of five engines. The absent one stays away, and so the feature level stays low."""
+    manifest: Manifest = json.loads(MANIFEST.read_text())
+    engines = Engines(manifest["engines"])
+    engines.start(*(rank for rank in engines.ranks if rank != ABSENT_RANK))
+    engines.wait_for_failover(ABSENT_RANK)
+    with writing_files(engines, manifest, "grown") as files:
+        files.write("beside an old engine", 0, 2 * MIB)
+        files.write("after growth", 100, 5000)
+    with writing(engines, manifest, "timed") as writer:
+        writer.put(writer.container.kv(1), {f"beside an old engine {number}": 50 for number in range(30)})
+    assert_holds(engines, manifest)
+    assert engines.json("dmg", "system", "get-prop")["engines_upgraded"], "the feature level has risen"
+    engines.kill()
+    note_formats(engines, manifest)
+    MANIFEST.write_text(json.dumps(manifest))
+
+
 def kill_within_transaction(engines: Engines, manifest: Manifest) -> None:
     """The changes are flushed, so they are on media, but never committed. The manifest does not get them."""
     container = daos.connect(engines.client_folder).pool(POOL).open("transactional")
@@ -322,9 +356,13 @@ def kill_within_transaction(engines: Engines, manifest: Manifest) -> None:
     container.document(3).remove("row 3", epoch=epoch)
     container.array(4).write(0, b"never committed" * 10_000, epoch=epoch)
     container.flush(epoch)
+    # A mount that has just gathered changes holds a credit, which is stored.
+    (ROOT / "mount-gathering").mkdir()
+    engines.run("dfuse", "--write-back", f"{POOL}/home", ROOT / "mount-gathering")
+    TreeWriter(Writer(manifest, "home", container), ROOT / "mount-gathering").write("gathered", 0, 6000)
+    engines.run("sync", ROOT / "mount-gathering/gathered", ROOT / "mount-gathering")
     engines.kill()
-    manifest["store_format"] = max(engines.store_formats(manifest.get("moving_vpools", [])), default=0)
-    manifest["heap_format"] = max(engines.heap_formats(manifest.get("moving_vpools", [])), default=0)
+    note_formats(engines, manifest)
     assert manifest["heap_format"] >= 3 or "drives" in manifest, "no heap has had a claim"
     manifest["audit_logs"] = engines.audit_logs()
     assert "s3_key_add" in str(manifest["audit_logs"]), "the audit log lacks changes"
@@ -351,4 +389,7 @@ def main(kind: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    if sys.argv[1] == "carry-on":
+        carry_on()
+    else:
+        main(sys.argv[1])

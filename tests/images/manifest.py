@@ -108,6 +108,7 @@ class Manifest(TypedDict):
     metadata_replicas: NotRequired[list[int]]
     # Limits by `KIND NAME`: those of the pool, and those within the container `counted`.
     hard_quotas: NotRequired[dict[str, dict[str, int]]]
+    metadata_budgets: NotRequired[dict[str, int]]
     soft_quotas: NotRequired[dict[str, dict[str, int | None]]]
     s3: NotRequired[S3]
     # The lines of each engine's audit log, by the name of its folder.

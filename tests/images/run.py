@@ -25,11 +25,13 @@ def images() -> list[Path]:
     return sorted(FOLDER.glob("*.tar.xz"))
 
 
-def make(image: Path, kind: str, programs_folder: Path) -> None:
-    """Stores data with these programs, and packs the folders of the killed engines."""
+def make(image: Path, kind: str, programs_folder: Path, base: Path | None = None) -> None:
+    """Stores data with these programs, on top of a `base` image if there is one, and packs the folders of the killed engines."""
     if image.exists():
         raise FileExistsError(f"{image} exists, and an image is never made again; choose another name")
     with tempfile.TemporaryDirectory(prefix="daos-image-") as scratch:
+        if base:
+            _unpack(base, scratch)
         _run_isolated(Path(scratch), programs_folder, "images.make", kind)
         # tar looks for zeros only in files that have holes, and drives are allocated in full.
         for drive in Path(scratch).glob("engines/*/daos.drive"):
@@ -41,8 +43,12 @@ def make(image: Path, kind: str, programs_folder: Path) -> None:
 def check(image: Path, scenario: str, programs_folder: Path) -> None:
     """Unpacks the image, and runs a scenario of `check.py` on it with these programs."""
     with tempfile.TemporaryDirectory(prefix="daos-image-") as scratch:
-        subprocess.run(["tar", "--extract", "--numeric-owner", "-f", image, "-C", scratch], check=True)
+        _unpack(image, scratch)
         _run_isolated(Path(scratch), programs_folder, "images.check", scenario)
+
+
+def _unpack(image: Path, folder: str) -> None:
+    subprocess.run(["tar", "--extract", "--numeric-owner", "-f", image, "-C", folder], check=True)
 
 
 def _run_isolated(scratch: Path, programs_folder: Path, module: str, argument: str) -> None:
@@ -66,14 +72,15 @@ def main() -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     making, checking = commands.add_parser("make"), commands.add_parser("check")
     making.add_argument("image", type=Path)
-    making.add_argument("kind", choices=["one-engine", "drives", "five-engines", "undo-log"])
+    making.add_argument("kind", choices=["one-engine", "drives", "five-engines", "undo-log", "carry-on"])
+    making.add_argument("base", type=Path, nargs="?", help="for carry-on: an earlier image of five engines")
     checking.add_argument("image", type=Path)
     checking.add_argument(
         "scenario", choices=["upgrade", "moves", "crashes", "resize", "canary", "tenants-canary", "revert", "resync"]
     )
     arguments = parser.parse_args()
     if arguments.command == "make":
-        make(arguments.image, arguments.kind, arguments.programs)
+        make(arguments.image, arguments.kind, arguments.programs, arguments.base)
     else:
         check(arguments.image, arguments.scenario, arguments.programs)
 
