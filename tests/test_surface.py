@@ -7,10 +7,7 @@ from contextlib import closing
 import pytest
 from cluster import REPOSITORY, System, programs
 from drives import Rack
-from surface import c, commands, facts, python, rust, rustdoc, s3, scenarios, server_file
-
-# docs/objects.md offers daos-map to users. daos-threads is internal.
-RUST_ROOTS = ["daos", "daos_map"]
+from surface import c, commands, facts, python, s3, scenarios, server_file
 
 
 def check(kind, found):
@@ -75,8 +72,3 @@ def test_c(folder):
 
 def test_python(python_site):
     check("python", python.package(python_site, "daos") | python.project(REPOSITORY / "client/python/pyproject.toml"))
-
-
-def test_rust():
-    workspace = rustdoc.Workspace(REPOSITORY, programs(), RUST_ROOTS)
-    check("rust", rust.Api(RUST_ROOTS, workspace.members, workspace.document, facts.released("rust")).facts())

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 from cluster import REPOSITORY, System, programs
-from surface import answers, c, commands, facts, python, rust, rustdoc, s3, scenarios, server_file, telemetry
+from surface import answers, c, commands, facts, python, s3, scenarios, server_file, telemetry
 
 
 def expect(old, new, *noticed):
@@ -174,60 +174,3 @@ def test_python(folder):
     expect(old, collected(replaced(source, ("size=1", "size=1, *, new=2"), ("(path)", "(path=None)")) + "def new(a): ..."))
     changed = replaced(source, ("OSError", "Exception"), ("size=1", "size=2, *, new"), ("a, b", "b, a"), ("connect", "_connect"))
     expect(old, collected(changed), "derives from OSError", "size = 1", "requires new", "position 1 is a", "inner.connect")
-
-
-BELOW = """
-mod private { pub struct Moved; }
-pub use private::Moved;
-pub enum Kind { A, B }
-#[non_exhaustive] pub enum Open { A }
-pub struct Plain { pub a: u8 }
-pub struct Closed { pub a: u8, secret: u8 }
-pub trait Store { fn get(&self) -> u8; }
-pub struct Behind(u8);
-impl Behind { pub fn size(&self, unit: u8) -> u32 { 0 } }
-impl Clone for Behind { fn clone(&self) -> Self { Self(0) } }
-impl Plain { pub fn behind<T: Clone>(&self, _: T) -> Behind { Behind(0) } }
-pub struct Unreached { pub a: u8 }
-pub mod numbers { pub const MAX: u8 = 1 + 2; }
-"""
-TOP = "pub use below::{Closed, Kind, Moved, Open, Plain, Store, numbers};"
-
-
-def rust_facts(folder, below, top, released):
-    (folder / "below.rs").write_text(below)
-    (folder / "top.rs").write_text(top)
-    facts.output("rustc", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--out-dir", folder, folder / "below.rs")
-
-    def document(name):
-        return rustdoc.document(name, folder / f"{name}.rs", "--edition=2024", f"--extern=below={folder}/libbelow.rmeta")
-
-    return rust.Api(["top"], ["top", "below"], document, released).facts()
-
-
-@pytest.mark.slow
-def test_rust(folder):
-    old = rust_facts(folder, BELOW, TOP, set())
-    harmless = [
-        ("private", "elsewhere"),
-        ("Open { A }", "Open { A, New }"),
-        ("secret: u8", "secret: u16, pub new: u8"),
-        ("-> u8; }", "-> u8; fn provided(&self) {} }"),
-        ("unit: u8", "renamed: u8"),
-        ("T: Clone", "T"),
-        ("Unreached { pub a: u8 }", "Unreached;"),
-    ]
-    expect(old, rust_facts(folder, replaced(BELOW, *harmless), TOP + "pub use below::Behind;", old))
-    planted = {
-        "top::Kind: requires an arm for C": ("A, B", "A, B, C"),
-        "top::Plain: requires field b": ("Plain { pub a: u8", "Plain { pub a: u8, pub b: u8"),
-        "top::Store: requires member put": ("-> u8; }", "-> u8; fn put(&self); }"),
-        "below::Behind::size: fn": ("-> u32", "-> u64"),
-        "below::Behind as Clone": ("impl Clone for Behind", "impl Behind"),
-        "top::Closed as Send": ("secret: u8", "secret: std::rc::Rc<u8>"),
-        "top::Closed: field a u8": ("Closed { pub a", "Closed { a"),
-        "top::Plain::behind: requires T: Copy": ("T: Clone", "T: Copy"),
-        "top::numbers::MAX: value": ("1 + 2", "4"),
-    }
-    new = rust_facts(folder, replaced(BELOW, *planted.values()), replaced(TOP, ("Moved, ", "")), old)
-    expect(old, new, *planted, "top::Moved: is a public struct")

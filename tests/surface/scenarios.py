@@ -21,7 +21,7 @@ WITHOUT_JSON = {
     "dmg completion": "prints a shell script",
     "daos_engine": "has no --json",
     "daos_s3": "prints nothing while it serves",
-    "dfuse": "prints nothing when it has mounted",
+    "daos agent": "prints nothing while it serves",
 }
 
 
@@ -200,6 +200,8 @@ def mounts(said: Transcript) -> None:
         try:
             said.ask(line)
             said.ask("daos -j filesystem query {here}/point", case)
+            if case == "present":
+                said.ask("dfuse -j --upgrade {here}/point")
         finally:
             said.system.run("umount", "--lazy", point, check=False)
 
@@ -285,6 +287,7 @@ def tenants(engine: Engine) -> Facts:
         dmg -j pool set-quota tank --group daemon 10MiB
         dmg -j pool set-quota tank --container tree 64MiB --force
         dmg -j pool set-quota tank --container absent 64MiB
+        dmg -j pool set-quota tank --user daemon --metadata 4MiB
         dmg -j pool list-quotas tank
         daos -j pool quota tank
         daos -j filesystem size daos://tank/tree # not counted
@@ -538,6 +541,11 @@ def keys(said: Transcript) -> None:
     said.ask(remote + " daos pool list", "key in ~/.config/daos/SYSTEM.key")
     said.ask("dmg -j user list")
     said.ask("dmg -j user revoke root")
+    said.ask_all("""
+        dmg -j node add --days 1 compute
+        dmg -j node list
+        dmg -j node revoke compute
+    """)
 
 
 def loss(cluster: Cluster) -> Facts:
