@@ -206,10 +206,12 @@ pub struct Joined {
     pub has_to_stop: bool,
 }
 
-/// Counts the releases that add messages between engines, or stored formats. An engine also works at the feature levels before its own.
+/// Counts the releases that add messages, or stored formats.
 ///
 /// `docs/dev/protocol.md` has the rules for a release that raises it.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
+/// The feature level of the release before this one. An engine works at no lower level.
+pub const FEATURE_LEVEL_MIN: u32 = 3;
 
 /// Revocations in an answer, at most.
 pub const REVOCATIONS_AT_ONCE: usize = 100;
@@ -224,25 +226,24 @@ pub fn lease_waited(lease: Duration) -> Duration {
     lease + lease / 10
 }
 
-/// The reply to [`procedure::JOIN`]. Without its optional fields it has the bytes of its [`Joined`], so nothing may follow it in a body.
+/// The reply to [`procedure::JOIN`]. A leader that works below [`FEATURE_LEVEL_MIN`] leaves the optional fields out, so nothing may follow it in a body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// What engines of feature level 1 understand.
+    /// The time, and the news for this engine.
     pub joined: Joined,
-    /// The length of the lease, if the system's `engine_timeout` is set. That takes feature level 2.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "unless_ended")]
+    /// The length of the lease.
+    #[serde(deserialize_with = "unless_ended")]
     pub lease_seconds: Option<u64>,
-    /// The feature level at which the system works, from 3 on. It can only follow a length.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "unless_ended")]
+    /// The feature level at which the system works.
+    #[serde(deserialize_with = "unless_ended")]
     pub feature_level: Option<u32>,
 }
 
 impl Grant {
-    /// The grant in the form that all engines of a system at this feature level can read.
+    /// A grant of the usual [`LEASE`], unless the system's `engine_timeout` gives its seconds.
     pub fn new(joined: Joined, lease_seconds: Option<u64>, feature_level: u32) -> Self {
-        let feature_level = (feature_level >= 3).then_some(feature_level);
-        let lease_seconds = lease_seconds.or(feature_level.map(|_| LEASE.as_secs()));
-        Self { joined, lease_seconds, feature_level }
+        let lease_seconds = lease_seconds.or(Some(LEASE.as_secs()));
+        Self { joined, lease_seconds, feature_level: Some(feature_level) }
     }
 }
 

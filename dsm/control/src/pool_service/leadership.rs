@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use daos_dsm::access::Identity;
+use daos_dsm::{access::Identity, rpc::engine::FEATURE_LEVEL_MIN};
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_rdb::{Table, group::Session};
 use daos_xstream::{
@@ -16,8 +16,6 @@ use crate::records;
 
 /// The key of the system's feature level, among the records of the system.
 pub const FEATURE_LEVEL_KEY: &[u8] = b"level";
-/// The feature level of a system that has not stored one.
-pub const FIRST_FEATURE_LEVEL: u32 = 1;
 
 /// One term in which this engine has the services.
 pub struct Leadership<E: Env> {
@@ -65,7 +63,7 @@ impl<E: Env> Leadership<E> {
     pub fn has_feature_level(&self, level: u32) -> Result<bool, Refusal> {
         let Some(session) = &self.session else { return Ok(true) };
         let stored = session.get(Uuid::nil(), Table::Main, FEATURE_LEVEL_KEY)?;
-        Ok(stored.map_or(Ok(FIRST_FEATURE_LEVEL), |bytes| records::decode(&bytes))? >= level)
+        Ok(stored.map_or(Ok(FEATURE_LEVEL_MIN), |bytes| records::decode(&bytes))? >= level)
     }
 
     /// Refuses as an older engine would, so that clients fall back in one way.

@@ -66,7 +66,7 @@ pub(crate) use ask::{Ask, answer};
 pub use budgets::NO_METADATA_RESERVE;
 pub use config::{ServiceConfig, SystemConfig};
 pub use containers::MirrorLag;
-pub(crate) use leadership::{FEATURE_LEVEL_KEY, FIRST_FEATURE_LEVEL};
+pub(crate) use leadership::FEATURE_LEVEL_KEY;
 pub use limits::Limits;
 pub(crate) use pools::Reserved;
 pub(crate) use routes::{Host, Route, Routes};

@@ -56,7 +56,7 @@ use super::{
     alone::describe,
     batches::{Gathered, ask_together},
     desk::Desk,
-    membership::{MISFIT, stopping},
+    membership::{MISFIT, granted_level, stopping},
     register::Register,
     seats::Keeper,
     time::{ROUND_TRIP_MAX, Reading, TimeKeeper},
@@ -333,14 +333,11 @@ impl<E: Env> Links<E> {
                 self.begin_incarnation(&mut lease, &own).await?;
                 continue;
             }
-            let pause = match joined {
-                Ok(Grant {
-                    joined: Joined { epoch_us, held_us, revocations, has_to_stop },
-                    lease_seconds,
-                    feature_level,
-                }) => {
-                    if std::mem::replace(&mut lease.feature_level, feature_level) != feature_level {
-                        own.tell(Order::FeatureLevel(feature_level.unwrap_or(0))).await?;
+            let pause = match joined.and_then(|grant| Ok((granted_level(&grant)?, grant))) {
+                Ok((feature_level, Grant { joined, lease_seconds, .. })) => {
+                    let Joined { epoch_us, held_us, revocations, has_to_stop } = joined;
+                    if lease.feature_level.replace(feature_level) != Some(feature_level) {
+                        own.tell(Order::FeatureLevel(feature_level)).await?;
                     }
                     lease.length = lease_seconds.map_or(LEASE, Duration::from_secs);
                     if has_to_stop {

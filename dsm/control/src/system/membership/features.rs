@@ -2,22 +2,30 @@
 //!
 //! # Invariants
 //!
-//! * The system works at one feature level. Each of its engines has that level or a higher one. So each release opens the systems of all earlier ones.
-//! * That level rises when every engine whose storage is not given up has joined with a higher one. It never falls.
+//! * The system works at one feature level. Each of its running engines has that level or a higher one.
+//! * No engine serves below [`FEATURE_LEVEL_MIN`]. A leader raises a lower stored level, so each release opens the systems of all earlier ones.
+//! * The level rises further when every engine has joined with a higher one, is given up, or has long been absent. It never falls.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
-use daos_dsm::rpc::engine::Join;
+use daos_dsm::rpc::engine::{FEATURE_LEVEL_MIN, Grant, Join};
 use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
 
-use crate::{
-    pool_service::{FIRST_FEATURE_LEVEL, PoolService},
-    system::register::Register,
-};
+use super::roster::Roster;
+use crate::{pool_service::PoolService, system::register::Register};
 
 /// The refusal of an engine whose release does not fit its system. That engine ends.
 pub const MISFIT: Status = Status::BAD_PROTOCOL;
+/// An engine that has been absent for so long no longer holds the feature level back. New clients need the new level to reach any data.
+const ABSENCE_MAX: Duration = Duration::from_secs(600);
+
+/// The feature level of a grant. Refuses one at which this engine cannot work.
+pub fn granted_level(grant: &Grant) -> Result<u32, Refusal> {
+    let text = "the system has not finished its upgrade to release 0.4.0, so this newer engine cannot join it; \
+                finish that upgrade first, or stop all engines and upgrade all of them";
+    grant.feature_level.filter(|level| *level >= FEATURE_LEVEL_MIN).ok_or_else(|| Refusal::new(MISFIT, text))
+}
 
 /// The feature levels of the system and of its engines.
 pub struct Features<E: Env> {
@@ -32,15 +40,18 @@ impl<E: Env> Features<E> {
 
     /// The feature level at which the system works.
     pub fn feature_level(&self) -> Result<u32, Refusal> {
-        Ok(self.register.feature_level(None)?.unwrap_or(FIRST_FEATURE_LEVEL))
+        Ok(self.register.feature_level(None)?.unwrap_or(FEATURE_LEVEL_MIN))
     }
 
     /// For a new leader, before it reads anything else. A new system begins at the level of its first leader.
     pub fn begin(&self) -> Result<(), Refusal> {
-        if self.register.feature_level(None)?.is_none() && self.register.engines()?.is_empty() {
-            self.register.note_feature_level(None, self.service.leadership.config.feature_level())?;
+        let own = self.service.leadership.config.feature_level();
+        match self.register.feature_level(None)? {
+            None if self.register.engines()?.is_empty() => self.register.note_feature_level(None, own)?,
+            Some(FEATURE_LEVEL_MIN..) => {}
+            _ => self.register.note_feature_level(None, FEATURE_LEVEL_MIN.min(own))?,
         }
-        self.check(self.service.leadership.config.feature_level())
+        self.check(own)
     }
 
     /// Refuses an engine that has this feature level, unless it can work in the system.
@@ -51,7 +62,7 @@ impl<E: Env> Features<E> {
         }
         let text = format!(
             "this engine's release has feature level {own}, and the system works at {level}; \
-             all its engines were upgraded, so upgrade this one, too"
+             other engines were upgraded, so upgrade this one, too"
         );
         Err(Refusal::new(MISFIT, text))
     }
@@ -61,18 +72,6 @@ impl<E: Env> Features<E> {
         self.check(join.feature_level)?;
         if self.register.feature_level(Some(join.rank))? != Some(join.feature_level) {
             self.register.note_feature_level(Some(join.rank), join.feature_level)?;
-        }
-        self.raise()
-    }
-
-    /// Switches on each further feature level that all engines have. The session settles it.
-    pub fn raise(&self) -> Result<(), Refusal> {
-        for level in self.feature_level()? + 1..=self.service.leadership.config.feature_level() {
-            if !self.engines_behind()?.is_empty() && !self.service.env.planted(Bug::EarlyFeatures) {
-                break;
-            }
-            tracing::info!(level, "all engines have the new release; its features are switched on");
-            self.register.note_feature_level(None, level)?;
         }
         Ok(())
     }
@@ -86,5 +85,27 @@ impl<E: Env> Features<E> {
             }
         }
         Ok(behind)
+    }
+}
+
+impl<E: Env> Roster<E> {
+    /// Switches on each further feature level that all engines have. The session settles it.
+    pub(super) fn raise_feature_level(&self) -> Result<(), Refusal> {
+        for level in self.features.feature_level()? + 1..=self.service.leadership.config.feature_level() {
+            let is_awaited =
+                self.features.engines_behind()?.into_iter().any(|rank| !self.is_long_absent(rank));
+            if is_awaited && !self.service.env.planted(Bug::EarlyFeatures) {
+                break;
+            }
+            tracing::info!(level, "the engines have the new release; its features are switched on");
+            self.register.note_feature_level(None, level)?;
+        }
+        Ok(())
+    }
+
+    fn is_long_absent(&self, rank: u32) -> bool {
+        self.gone.borrow().contains_key(&rank)
+            && !self.engines.borrow().contains_key(&rank)
+            && self.chronicle.absent_for(rank) > ABSENCE_MAX
     }
 }

@@ -225,6 +225,7 @@ impl<E: Env> Membership<E> {
         self.register.claim(rank, join.storage).await?;
         self.register.note_fault_domain(rank, &join.fault_domain)?;
         self.roster.features.note(join)?;
+        self.roster.raise_feature_level()?;
         self.register.note_offer(rank, join.bytes)?;
         self.service.reach.engine_count.set(self.register.engines()?.len());
         self.check_wanted(rank)?;

@@ -97,6 +97,10 @@ impl<E: Env> Membership<E> {
                 }
                 self.go_on_without(rank, has_stopped);
             }
+            if !self.roster.gone.borrow().is_empty() {
+                // After a failure the next look tries again.
+                let _ = self.roster.raise_feature_level();
+            }
         }
     }
 

@@ -134,7 +134,7 @@ impl<E: Env> Maintenance<E> {
         self.register.note_losses(rank, &poorer.iter().map(|pool| pool.uuid).collect())?;
         self.register.note_vacated(rank, is_drained && poorer.is_empty())?;
         self.register.give_up(rank)?;
-        self.roster.features.raise()?;
+        self.roster.raise_feature_level()?;
         // Whoever takes its place is wanted.
         self.roster.wish(rank, |wish| Wish { is_drained: false, ..wish })?;
         if self.service.reach.excluded.borrow_mut().remove(&rank) {

@@ -31,7 +31,7 @@ pub mod stopping;
 mod wishes;
 
 pub use engine_timeout::SECONDS_MAX;
-pub use features::MISFIT;
+pub use features::{MISFIT, granted_level};
 pub use joining::Membership;
 pub use keys::Keys;
 pub use maintenance::Maintenance;
