@@ -654,13 +654,6 @@ pub struct HandlesClosed {
     pub handles: Vec<Uuid>,
 }
 
-/// Reply to CONTAINER / RIGHT_TO_CACHE.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RightToCache {
-    /// Nobody but the caller can write for so long, counted from before he asked. 0: somebody can.
-    pub milliseconds: u64,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

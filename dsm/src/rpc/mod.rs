@@ -213,8 +213,6 @@ pub mod container {
     pub const PROPERTIES_SET: u8 = 19;
     /// Which of some handles are closed.
     pub const HANDLES_CLOSED: u8 = 20;
-    /// The right to believe what was read, for a moment.
-    pub const RIGHT_TO_CACHE: u8 = 21;
     /// Owner and access control list.
     pub const GET_ACL: u8 = 22;
     /// Replace the access control list.

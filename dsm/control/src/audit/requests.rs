@@ -96,7 +96,7 @@ fn kind_in_container<E: Env>(ask: &Ask<E>) -> Result<Option<Kind>, Refusal> {
     Ok(match ask.procedure {
         OPEN | OPEN_LEVELLED | CLOSE | QUERY | INFO | LOOKUP | GET_ACL | ACL_TO_EDIT | ATTRIBUTES_GET
         | SNAPSHOT_LIST | SNAPSHOT_IDENTITY | COPY_GET | COPY_GET_WHOLE | CLOCK_LOG | HANDLES_CLOSED
-        | RIGHT_TO_CACHE | RECOUNT | QUOTAS | ORIGIN => None,
+        | RECOUNT | QUOTAS | ORIGIN => None,
         // These are steps of reading and writing data.
         EPOCH_QUERY | EPOCH_HOLD | EPOCH_SLIP | EPOCH_FLUSH | EPOCH_DISCARD | EPOCH_COMMIT | EPOCH_WAIT
         | SETTLE | LEVEL_MAKE | FORGET_NOTES | CREDIT => None,

@@ -34,8 +34,6 @@ pub struct ServiceConfig {
     pub grace: Duration,
     /// The same, where the kernel vouches for the peer: there a lost connection almost always means a dead process.
     pub grace_verified: Duration,
-    /// How long nobody may believe what he has read, after somebody had to wait for the end of such a right.
-    pub not_lent_for: Duration,
     /// How much clients may make a pool hold.
     pub limits: Limits,
     /// How much open files may make a target hold.
@@ -99,7 +97,6 @@ impl Default for ServiceConfig {
             administrators: None,
             grace: Duration::from_secs(30),
             grace_verified: Duration::from_secs(1),
-            not_lent_for: Duration::from_secs(5),
             limits: Limits::default(),
             open_files: daos_dsm_target::OpenFileLimits::default(),
             scrub: Some(ScrubConfig::default()),

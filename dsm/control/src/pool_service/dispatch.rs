@@ -61,7 +61,6 @@ impl<E: Env> PoolService<E> {
             container::RECOUNT => answer(&self.surveyor.recount(ask).await?),
             container::EPOCH_COMMIT => answer(&self.epochs.commit(ask).await?),
             container::SNAPSHOT_LIST => answer(&self.epochs.snapshot_list(ask).await?),
-            container::RIGHT_TO_CACHE => answer(&self.handles.right_to_cache(ask).await?),
             container::SNAPSHOT_CREATE => answer(&self.epochs.snapshot_create(ask).await?),
             container::PROPERTIES_SET => answer(&self.properties.set(ask).await?),
             container::GET_ACL | container::ACL_TO_EDIT => answer(&self.properties.container_acl(ask).await?),

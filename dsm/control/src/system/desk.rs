@@ -178,7 +178,6 @@ const CONTAINER_PROCEDURES: &[(u8, &str)] = &[
     (container::LOOKUP, "lookup"),
     (container::PROPERTIES_SET, "properties_set"),
     (container::HANDLES_CLOSED, "handles_closed"),
-    (container::RIGHT_TO_CACHE, "right_to_cache"),
     (container::CLOSE_OTHERS, "close_others"),
     (container::GET_ACL, "get_acl"),
     (container::SET_ACL, "set_acl"),

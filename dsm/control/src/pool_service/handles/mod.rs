@@ -6,7 +6,6 @@
 //! closing.rs      container handles are revoked, discarded and removed
 //! connections.rs  pool handles
 //! eviction.rs     handles that nobody uses any more
-//! old_clients.rs  the right to cache, for clients of release 0.1.0
 //! open_modes.rs   exclusive handles, and those that evict others
 //! opening.rs      container handles are opened, and told to targets
 //! read_only.rs    pools that have no writers
@@ -34,14 +33,12 @@ mod closes;
 mod closing;
 mod connections;
 mod eviction;
-mod old_clients;
 mod open_modes;
 mod opening;
 mod read_only;
 
 pub use askers::Askers;
 pub use closes::Closes;
-pub use old_clients::WAITED_FOR;
 
 /// Opens, closes and evicts handles.
 pub struct Handles<E: Env> {

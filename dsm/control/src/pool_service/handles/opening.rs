@@ -82,7 +82,6 @@ impl<E: Env> Handles<E> {
         self.add_handle(&pool, open)?;
         self.pools.used(&pool, ask.handle, &ask.responder);
         pool.rdb.settled().await?;
-        self.wait_for_caches(&pool, container, ask.handle).await?;
         if pool.askers.is_wide(ask.handle) {
             let told = self.tell_handle(&pool, ask.handle).await;
             if told.as_ref().is_err_and(|refusal| refusal.status == Status::BAD_HANDLE) {

@@ -41,10 +41,6 @@ pub struct ContainerState {
     pub ages: Ages,
     /// How its quota was shared last. Volatile.
     pub sharing: Rc<Sharing>,
-    /// Until when somebody may believe what he has read, see `handles/old_clients.rs`. Volatile.
-    pub cached_until: Time,
-    /// From when on that may be lent again. Volatile.
-    pub lent_from: Time,
 }
 
 /// How far the destruction of a container is.
@@ -70,8 +66,6 @@ impl ContainerState {
             handles: BTreeMap::new(),
             ages: Ages::default(),
             sharing: Rc::default(),
-            cached_until: Time(0),
-            lent_from: Time(0),
         }
     }
 

@@ -27,7 +27,6 @@ use crate::{
         admission::Calls,
         budgets::{Accounts, POOL_ACCOUNT},
         credits::Book,
-        handles::WAITED_FOR,
     },
     records::{self, ContainerRecord, ContainerSettings, HandleRecord, Kind, SnapshotRecord},
 };
@@ -68,9 +67,7 @@ impl<E: Env> PoolState<E> {
                 tables.add_open(*handle, uuid, record.pool_handle);
                 tables.owners.insert(*handle, unused);
             }
-            // Whoever has it open may have been lent the right to believe what he has read.
-            let cached_until = if found.handles.is_empty() { Time(0) } else { now + WAITED_FOR };
-            tables.add_container(uuid, ContainerState { cached_until, ..found.state()? });
+            tables.add_container(uuid, found.state()?);
         }
         for (handle, record) in Book::load(&rdb).await? {
             if tables.container_of.contains_key(&handle) && record.bytes > 0 {
