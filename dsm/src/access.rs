@@ -5,8 +5,8 @@
 //! * Authentication (who somebody is: [`Identity`]) and authorisation (what they may do: [`Rights`]) are separate.
 //! * The most specific entry that matches decides, alone: owner, then user, then all matching groups together, then
 //!   everyone. Nobody is special: uid 0 has what the list says.
-//! * One exception: a user who matches through supplementary groups only also keeps what everyone has. Release 0.1.0 gave
-//!   such a user that entry, and stored lists rely on it.
+//! * One exception: a user who matches through supplementary groups only also keeps what everyone has. Stored lists
+//!   rely on that.
 //! * A handle never carries a capability that the list did not grant when it was opened, or that was not asked for.
 
 use std::{fmt, str::FromStr};
@@ -14,8 +14,6 @@ use std::{fmt, str::FromStr};
 use daos_xstream::Groups;
 use serde::{Deserialize, Serialize};
 
-#[cfg(test)]
-mod compatibility;
 mod revocations;
 mod rights;
 #[cfg(test)]

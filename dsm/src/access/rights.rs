@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! * The rules are those of DAOS, widened where release 0.1.0 allowed more. `compatibility.rs` compares the two.
+//! * The rules are those of DAOS, but for the letters that others imply: stored lists rely on those.
 //! * A supplementary group never takes a permission away.
 //! * The only pool permission that reaches into a container is `d`.
 

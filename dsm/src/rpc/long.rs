@@ -20,7 +20,7 @@ pub use receiving::{Room, body, fill, room};
 const FLAG_LONG: u16 = 1;
 /// Set where the body begins with the place where the answer belongs.
 const FLAG_ROOM: u16 = 2;
-/// Set beside it where the reply shall have the answer's checksum after its length. Clients of release 0.1.0 do not set it.
+/// Always set beside [`FLAG_ROOM`]: the reply has the answer's checksum after its length.
 const FLAG_CHECKSUM: u16 = 8;
 /// The first attempt to make room for an answer, and the last one. Each makes eight times as much as the one before.
 const ROOM_BYTES: (usize, usize) = (256 << 10, 16 << 20);
@@ -94,7 +94,6 @@ mod receiving {
     pub struct Room {
         /// Where it is.
         pub remote: RemoteBuffer,
-        wants_checksum: bool,
     }
 
     /// Where the answer belongs, of a request that came with these flags and bytes, and the body of the request.
@@ -103,12 +102,12 @@ mod receiving {
             return Ok((None, bytes));
         }
         let (remote, body) = RemoteBuffer::read_from_prefix(bytes).map_err(|_| Status::INVALID)?;
-        Ok((Some(Room { remote, wants_checksum: flags & super::FLAG_CHECKSUM != 0 }), body))
+        Ok((Some(Room { remote }), body))
     }
 
     /// Answers a request, in a message or where there is room for it. Whoever calls this has the right to hold so much.
     pub async fn fill<E: Env>(responder: Responder<E>, room: Option<Room>, body: &[u8]) {
-        let Some(Room { remote, wants_checksum }) = room else { return responder.reply(&[body]) };
+        let Some(Room { remote }) = room else { return responder.reply(&[body]) };
         if remote.length < body.len() as u64 {
             return responder.fail(Status::TOO_LONG, "there is too little room for the answer");
         }
@@ -118,10 +117,7 @@ mod receiving {
             }
         }
         let length = (body.len() as u64).to_le_bytes();
-        match wants_checksum {
-            true => responder.reply(&[&length, &transit::checksum(body)]),
-            false => responder.reply(&[&length]),
-        }
+        responder.reply(&[&length, &transit::checksum(body)]);
     }
 
     /// The body of a request that came with these flags and bytes.

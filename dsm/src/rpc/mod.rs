@@ -43,7 +43,7 @@ pub mod vpools;
 
 pub use daos_xstream::rpc::module;
 
-/// Procedures of [`module::MANAGEMENT`].
+/// Procedures of [`module::MANAGEMENT`]. Number 22 is retired.
 pub mod management {
     /// Make a pool on every target of the engine.
     pub const POOL_CREATE: u8 = 1;
@@ -95,9 +95,7 @@ pub mod management {
     pub const POOL_VPOOLS: u8 = 20;
     /// Stop some engines.
     pub const MEMBERS_STOP: u8 = 21;
-    /// Read or change the properties of the system.
-    pub const SYSTEM_PROPERTIES: u8 = 22;
-    /// The same, and `engine_timeout` and `resync_rate` follow in the reply.
+    /// Read or change the properties of the system. `engine_timeout` and `resync_rate` follow the others in the reply.
     pub const ALL_PROPERTIES: u8 = 42;
     /// Make a pool that has its own redundancy.
     pub const POOL_CREATE_REDUNDANT: u8 = 23;
@@ -105,7 +103,7 @@ pub mod management {
     pub const POOL_PROPERTIES: u8 = 24;
     /// Ask one engine about its drives or its network.
     pub const NODE: u8 = 25;
-    /// The same for drives that grow or leave, of which release 0.2.0 knows nothing.
+    /// [`NODE`] for drives that grow or leave.
     pub const RESHAPE: u8 = 45;
     /// The events that have a text. The body is that of [`EVENTS`]; the reply has some notices, and whether there are more.
     pub const NOTICES: u8 = 26;
@@ -147,7 +145,7 @@ pub mod pool {
     pub const CONNECT: u8 = 1;
     /// Close a handle, and the container handles opened with it.
     pub const DISCONNECT: u8 = 2;
-    /// State and space, and what is new in the pool map.
+    /// State, and what is new in the pool map.
     pub const QUERY: u8 = 3;
     /// The pool's containers.
     pub const LIST_CONTAINERS: u8 = 4;
@@ -165,20 +163,16 @@ pub mod pool {
     pub const SWAP_ACL: u8 = 10;
     /// Use and hard quotas of the handle's user. The body is the last subject of the page before, if any.
     pub const QUOTAS: u8 = 11;
-    /// [`QUERY`] for a client that knows hard quotas. Others are told no more free space than their quotas leave.
+    /// [`QUERY`], with the space of each target.
     pub const QUERY_SPACE: u8 = 12;
     /// A [summary](super::space::PoolSpace) of the pool's space, which may be some seconds old.
     pub const SPACE: u8 = 13;
 }
 
-/// Procedures of [`module::CONTAINER`].
+/// Procedures of [`module::CONTAINER`]. Numbers 1, 3, 21 and 32 are retired.
 pub mod container {
-    /// Make a container.
-    pub const CREATE: u8 = 1;
     /// Destroy a container with all it holds.
     pub const DESTROY: u8 = 2;
-    /// Open a handle.
-    pub const OPEN: u8 = 3;
     /// Close a handle; what it did not commit is discarded.
     pub const CLOSE: u8 = 4;
     /// Properties and counts.
@@ -221,9 +215,9 @@ pub mod container {
     pub const CLOSE_OTHERS: u8 = 24;
     /// Change the owning user or group.
     pub const SET_OWNER: u8 = 25;
-    /// [`CREATE`] of a client that knows [levels](crate::levels).
+    /// Make a container.
     pub const CREATE_LEVELLED: u8 = 26;
-    /// The same of [`OPEN`]. The container's levels follow the reply.
+    /// Open a handle. The container's [levels](crate::levels) follow the reply.
     pub const OPEN_LEVELLED: u8 = 27;
     /// Give the pool the vpools of a level, unless it has them. The body is the level.
     pub const LEVEL_MAKE: u8 = 28;
@@ -231,17 +225,15 @@ pub mod container {
     pub const SETTLE: u8 = 29;
     /// [`OPEN_LEVELLED`] for a rollback or a receive: a container has one such handle at a time.
     pub const OPEN_CLAIMED: u8 = 30;
-    /// [`CREATE`] of a read-only copy.
+    /// Make a read-only copy.
     pub const CREATE_COPY: u8 = 31;
-    /// What a copy shows.
-    pub const COPY_GET: u8 = 32;
     /// Have a copy show another snapshot, or make it writable.
     pub const COPY_SET: u8 = 33;
     /// Have targets forget their notes about objects in use, so that they remove nothing more.
     pub const FORGET_NOTES: u8 = 34;
     /// The random number that tells a snapshot from one of the same epoch in another past.
     pub const SNAPSHOT_IDENTITY: u8 = 35;
-    /// As [`COPY_GET`], with the appendix of what the receiver keeps.
+    /// What a copy shows, and what its receiver keeps.
     pub const COPY_GET_WHOLE: u8 = 36;
     /// How epochs and times of day are related.
     pub const CLOCK_LOG: u8 = 37;
@@ -259,9 +251,9 @@ pub mod container {
     pub const EXPORT: u8 = 43;
     /// The hard quotas that limit its space.
     pub const QUOTAS: u8 = 44;
-    /// Get, keep or release a [credit](super::credits). From feature level 3 on.
+    /// Get, keep or release a [credit](super::credits).
     pub const CREDIT: u8 = 45;
-    /// Its [`Origin`](super::handles::Origin). From feature level 3 on.
+    /// Its [`Origin`](super::handles::Origin).
     pub const ORIGIN: u8 = 46;
 }
 
@@ -284,7 +276,7 @@ pub mod object_procedure {
     /// Use an object no more.
     pub const END_USE: u8 = 8;
     /// Write the data of an update to the block tier, and change nothing yet. The body is that of the update, and a ticket.
-    /// The reply is [`STAGED_FOR_HANDLE`]; an engine without [`UPDATE_IF_STAGED`] sends an empty one.
+    /// The reply is [`STAGED_FOR_HANDLE`].
     pub const STAGE: u8 = 9;
     /// An update that takes its data from what was staged under its ticket, if that is still there.
     pub const UPDATE_STAGED: u8 = 10;
@@ -306,7 +298,7 @@ pub mod object_procedure {
     pub const LONG_READ: u8 = 18;
     /// Answer 1 when the [`UPDATE_STAGED`] with this ticket is sealed, which promises no durability; 0 if that is not known.
     pub const AWAIT_SEALED: u8 = 19;
-    /// [Fetch an entry](super::object::Open) of a folder. The same step may begin a use of its file, and give a promise. From feature level 3 on.
+    /// [Fetch an entry](super::object::Open) of a folder. The same step may begin a use of its file, and give a promise.
     pub const OPEN: u8 = 20;
     /// As [`UPDATE_STAGED`], but without a remote buffer: it is refused if the data is gone.
     pub const UPDATE_IF_STAGED: u8 = 21;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Identity;
 
-/// MANAGEMENT / SYSTEM_PROPERTIES. The reply is the [`SystemProperties`] after the change.
+/// MANAGEMENT / ALL_PROPERTIES. The reply is the [`SystemProperties`] after the change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PropertiesRequest {
     /// The caller.
@@ -41,7 +41,7 @@ pub struct SystemProperties {
     pub engines_upgraded: u32,
     /// How long an engine may be silent before it counts as dead. Its vpools fail over after 1.1 times that.
     ///
-    /// `None` is the default: 2 seconds. It is not serialised, because release 0.2.0 reads this type without it.
+    /// `None` is the default: 2 seconds. A reply has it behind this type.
     #[serde(skip)]
     pub engine_timeout_seconds: Option<u64>,
     /// Bytes a second that all resyncs together copy from or to each drive, whatever applications do.

@@ -59,7 +59,7 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
         | STORAGE_QUERY | CACHE_QUERY | MEMBERS | MEMBERS_REMOVED | EVENTS | NOTICES | FINDINGS
         | USER_LIST | NODE_LIST | QUOTA_LIST | BUDGET_QUERY | S3_USERS | TOP => false,
         POOL_PROPERTIES => ask.body::<PoolPropertiesRequest>()?.change.is_some(),
-        SYSTEM_PROPERTIES | ALL_PROPERTIES => ask.body::<PropertiesRequest>()?.change.is_some(),
+        ALL_PROPERTIES => ask.body::<PropertiesRequest>()?.change.is_some(),
         SET_REPLICAS => ask.body::<SetReplicas>()?.ranks.is_some(),
         NODE | RESHAPE => !matches!(
             ask.body::<NodeCall>()?.request,
@@ -94,9 +94,9 @@ fn kind_in_pool(procedure: u8) -> Option<Kind> {
 fn kind_in_container<E: Env>(ask: &Ask<E>) -> Result<Option<Kind>, Refusal> {
     use container::*;
     Ok(match ask.procedure {
-        OPEN | OPEN_LEVELLED | CLOSE | QUERY | INFO | LOOKUP | GET_ACL | ACL_TO_EDIT | ATTRIBUTES_GET
-        | SNAPSHOT_LIST | SNAPSHOT_IDENTITY | COPY_GET | COPY_GET_WHOLE | CLOCK_LOG | HANDLES_CLOSED
-        | RECOUNT | QUOTAS | ORIGIN => None,
+        OPEN_LEVELLED | CLOSE | QUERY | INFO | LOOKUP | GET_ACL | ACL_TO_EDIT | ATTRIBUTES_GET
+        | SNAPSHOT_LIST | SNAPSHOT_IDENTITY | COPY_GET_WHOLE | CLOCK_LOG | HANDLES_CLOSED | RECOUNT
+        | QUOTAS | ORIGIN => None,
         // These are steps of reading and writing data.
         EPOCH_QUERY | EPOCH_HOLD | EPOCH_SLIP | EPOCH_FLUSH | EPOCH_DISCARD | EPOCH_COMMIT | EPOCH_WAIT
         | SETTLE | LEVEL_MAKE | FORGET_NOTES | CREDIT => None,
@@ -243,7 +243,7 @@ impl<E: Env> Line<'_, E> {
             management::MEMBERS_REBUILD => record.detail("change", ask.body::<MembersRebuild>()?.wish),
             management::SET_REPLICAS => record.detail("ranks", ask.body::<SetReplicas>()?.ranks),
             management::SET_TIME => record.detail("time_ms", ask.body::<SetTime>()?.wall_ms),
-            management::SYSTEM_PROPERTIES | management::ALL_PROPERTIES => {
+            management::ALL_PROPERTIES => {
                 "system_properties".clone_into(&mut record.action);
                 record.detail("change", ask.body::<PropertiesRequest>()?.change);
             }
@@ -315,7 +315,7 @@ impl<E: Env> Line<'_, E> {
     fn container_request(&mut self) -> Result<(), Refusal> {
         let ask = self.ask;
         match ask.procedure {
-            container::OPEN | container::OPEN_LEVELLED => {
+            container::OPEN_LEVELLED => {
                 return ask.body().map(|open| self.open(&open, false));
             }
             container::OPEN_CLAIMED => return ask.body().map(|(open, force)| self.open(&open, force)),
@@ -327,7 +327,7 @@ impl<E: Env> Line<'_, E> {
             _ => self.handle(ask.handle),
         }
         match ask.procedure {
-            container::CREATE | container::CREATE_LEVELLED | container::CREATE_COPY => {
+            container::CREATE_LEVELLED | container::CREATE_COPY => {
                 let ContainerCreate { uuid, label, acl, .. } = ask.body()?;
                 self.rename("container_create");
                 // The services take it for a repeat, and succeed. It may be another user's container.

@@ -36,12 +36,11 @@ impl<E: Env> PoolService<E> {
     /// Answers a request to the container module.
     pub async fn container(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
         match ask.procedure {
-            container::CREATE | container::CREATE_LEVELLED | container::CREATE_COPY => {
+            container::CREATE_LEVELLED | container::CREATE_COPY => {
                 answer(&self.containers.create(ask).await?)
             }
             container::DESTROY => answer(&self.containers.destroy(ask).await?),
             container::LOOKUP => answer(&self.containers.find(ask).await?),
-            container::OPEN => answer(&self.handles.open(ask).await?.0),
             container::EXPORT => answer(&self.s3.export(ask).await?),
             container::QUOTAS => answer(&Box::pin(self.quotas.container_quotas(ask)).await?),
             container::CREDIT => answer(&Box::pin(self.credits.serve(ask)).await?),
@@ -52,7 +51,7 @@ impl<E: Env> PoolService<E> {
             }
             container::SETTLE => answer(&Box::pin(self.epochs.settled_epoch(ask)).await?),
             container::SNAPSHOT_IDENTITY => answer(&self.epochs.snapshot_identity(ask).await?),
-            container::COPY_GET | container::COPY_GET_WHOLE => answer(&self.containers.copy_get(ask).await?),
+            container::COPY_GET_WHOLE => answer(&self.containers.copy_get(ask).await?),
             container::CLOCK_LOG => answer(&self.epochs.clock_reply(ask).await?),
             container::COPY_SET => answer(&self.containers.copy_set(ask).await?),
             container::FORGET_NOTES => answer(&self.containers.forget_notes(ask).await?),

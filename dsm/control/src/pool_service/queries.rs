@@ -15,8 +15,7 @@ use daos_types::Epoch;
 use daos_xstream::{Env, rpc::Status};
 
 use super::{
-    Ask, command::stranger_of, handles::Handles, leadership::Leadership, pools::Pools, quotas::Quotas,
-    surveys::Surveyor,
+    Ask, command::stranger_of, handles::Handles, leadership::Leadership, pools::Pools, surveys::Surveyor,
 };
 use crate::records::Activity;
 
@@ -26,7 +25,6 @@ pub struct Queries<E: Env> {
     pools: Rc<Pools<E>>,
     surveyor: Rc<Surveyor<E>>,
     handles: Rc<Handles<E>>,
-    quotas: Rc<Quotas<E>>,
 }
 
 impl<E: Env> Queries<E> {
@@ -35,14 +33,12 @@ impl<E: Env> Queries<E> {
         pools: &Rc<Pools<E>>,
         surveyor: &Rc<Surveyor<E>>,
         handles: &Rc<Handles<E>>,
-        quotas: &Rc<Quotas<E>>,
     ) -> Rc<Self> {
         Rc::new(Self {
             leadership: leadership.clone(),
             pools: pools.clone(),
             surveyor: surveyor.clone(),
             handles: handles.clone(),
-            quotas: quotas.clone(),
         })
     }
 
@@ -50,10 +46,13 @@ impl<E: Env> Queries<E> {
         let request: PoolQuery = ask.body()?;
         let pool = self.pools.pool_of(ask.handle, &ask.responder)?;
         pool.tables.borrow().pool_handle(ask.handle, Capabilities::READ)?;
-        let mut space = if request.space { self.surveyor.space(&pool).await? } else { Vec::new() };
         if request.space && ask.procedure == pool::QUERY {
-            Box::pin(self.quotas.limit_free_space(&pool, ask.handle, &mut space)).await?;
+            return Err(Refusal::new(
+                Status::BAD_PROTOCOL,
+                "this client is too old for the engines; upgrade it",
+            ));
         }
+        let space = if request.space { self.surveyor.space(&pool).await? } else { Vec::new() };
         let reply = {
             let tables = pool.tables.borrow();
             PoolQueryReply {

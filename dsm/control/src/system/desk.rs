@@ -128,7 +128,6 @@ const MANAGEMENT_PROCEDURES: &[(u8, &str)] = &[
     (procedures::POOL_VPOOLS, "pool_vpools"),
     (procedures::POOL_FAULT_DOMAINS, "pool_fault_domains"),
     (procedures::MEMBERS_STOP, "members_stop"),
-    (procedures::SYSTEM_PROPERTIES, "system_properties"),
     (procedures::ALL_PROPERTIES, "all_properties"),
     (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),
     (procedures::POOL_PROPERTIES, "pool_properties"),
@@ -158,9 +157,7 @@ const POOL_PROCEDURES: &[(u8, &str)] = &[
     (pool::SWAP_ACL, "swap_acl"),
 ];
 const CONTAINER_PROCEDURES: &[(u8, &str)] = &[
-    (container::CREATE, "create"),
     (container::DESTROY, "destroy"),
-    (container::OPEN, "open"),
     (container::CLOSE, "close"),
     (container::QUERY, "query"),
     (container::EPOCH_QUERY, "epoch_query"),
@@ -188,7 +185,6 @@ const CONTAINER_PROCEDURES: &[(u8, &str)] = &[
     (container::SETTLE, "settle"),
     (container::OPEN_CLAIMED, "open_claimed"),
     (container::CREATE_COPY, "create_copy"),
-    (container::COPY_GET, "copy_get"),
     (container::COPY_SET, "copy_set"),
     (container::FORGET_NOTES, "forget_notes"),
     (container::SNAPSHOT_IDENTITY, "snapshot_identity"),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! transact:  TransactHeader  (PartHeader  body) × part_count     the parts inline, or in the remote buffer
-//!            TransactHeader  checksum                           of the remote buffer's parts; release 0.1.0 sends none
+//!            TransactHeader  checksum                           of the remote buffer's parts
 //! ```
 //!
 //! # Invariants
@@ -58,7 +58,7 @@ pub struct Transact<'a> {
     pub call: CallNumber,
     /// Where the parts are, if they did not come with the request.
     pub remote: Option<RemoteBuffer>,
-    /// The checksum of the parts there, if the client has sent one.
+    /// The checksum of the parts there.
     pub checksum: Option<transit::Checksum>,
     /// Bytes of all parts.
     pub length: usize,
@@ -85,7 +85,7 @@ impl<'a> Transact<'a> {
             _ => (None, parts),
         };
         let fits = match remote {
-            Some(remote) => parts.is_empty() && remote.length >= length as u64,
+            Some(remote) => checksum.is_some() && remote.length >= length as u64,
             None => parts.len() == length,
         };
         match fits {

@@ -11,8 +11,7 @@ use std::rc::Rc;
 use daos_dsm::{
     access::Capabilities,
     rpc::{
-        container::COPY_GET,
-        history::{CopySet, CopyState, KEPT_BYTES_MAX, split_appendix},
+        history::{CopySet, CopyState, KEPT_BYTES_MAX},
         target::Order,
     },
 };
@@ -147,10 +146,7 @@ impl<E: Env> Containers<E> {
 
     pub async fn copy_get(&self, ask: &Ask<E>) -> Result<Option<CopyState>, Refusal> {
         let (pool, container) = self.pools.open_container(ask, Capabilities::NONE)?;
-        let mut state = pool.tables.borrow().copies.get(&container).cloned();
-        if let Some(state) = state.as_mut().filter(|_| ask.procedure == COPY_GET) {
-            state.kept.truncate(split_appendix(&state.kept).0.len());
-        }
+        let state = pool.tables.borrow().copies.get(&container).cloned();
         pool.rdb.settled().await?;
         Ok(state)
     }

@@ -72,9 +72,7 @@ impl<E: Env> Containers<E> {
                 };
             }
             _ if asked <= there => return Ok(levels),
-            None if self.leadership.is_wide => {
-                "update this client, or have an administrator raise the pool's"
-            }
+            None if self.leadership.is_wide => "have an administrator raise the pool's",
             _ => "that takes more engines",
         };
         Err(Refusal::new(

@@ -47,13 +47,7 @@ impl<E: Env> Handles<E> {
             pool.rdb.settled().await?;
             return Err(no_container(&request.container));
         };
-        let records::ContainerSettings { levels, span, .. } =
-            pool.tables.borrow_mut().container(container)?.settings;
-        if (levels.is_some() || span & CONFINED != 0) && ask.procedure == container::OPEN {
-            let text =
-                "the container was made with a newer release; update this client's library and programs";
-            return Err(Refusal::new(Status::BAD_PROTOCOL, text));
-        }
+        let levels = pool.tables.borrow_mut().container(container)?.settings.levels;
         if request.capabilities.permits(Capabilities::WRITE) {
             pool.tables.borrow().unless_read_only()?;
         }

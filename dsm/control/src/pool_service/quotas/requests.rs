@@ -277,43 +277,6 @@ impl<E: Env> Quotas<E> {
         self.report_for(&pool, &subjects, Some(container)).await
     }
 
-    /// Shows no target with more free space than the quotas leave to the containers that a pool handle writes.
-    ///
-    /// Mounts of release 0.2.0 know no hard quota. They gather writes while the fullest target has room, and would lose those beyond a quota.
-    pub async fn limit_free_space(
-        &self,
-        pool: &PoolState<E>,
-        pool_handle: Uuid,
-        targets: &mut [TargetSpace],
-    ) -> Result<(), Refusal> {
-        let (written, subjects, is_one_space) = {
-            let tables = pool.tables.borrow();
-            let open = tables.opened_with(pool_handle).filter_map(|handle| tables.open_handle(handle).ok());
-            let writing = open.filter(|(_, open)| open.capabilities.permits(Capabilities::WRITE));
-            let written: Vec<_> = writing.map(|(container, _)| container).collect();
-            let quotas = written.iter().flat_map(|container| tables.quotas_of(*container));
-            let subjects: BTreeSet<_> = quotas.map(|(subject, _)| subject).collect();
-            (written.first().copied(), Vec::from_iter(subjects), tables.record.is_one_space)
-        };
-        if subjects.is_empty() {
-            return Ok(());
-        }
-        let left = |quota: &QuotaUse| Some(quota.bytes.limit?.saturating_sub(quota.bytes.used));
-        let quotas = self.report_for(pool, &subjects, written).await?;
-        let room = quotas.iter().filter_map(left).min().unwrap_or(u64::MAX);
-        for target in targets {
-            let free = target.scm_bytes_free + target.block_bytes_free;
-            if !is_one_space && target.block_bytes > 0 {
-                // Mounts count only this tier then.
-                target.block_bytes_free = target.block_bytes_free.min(room);
-            } else if free > room {
-                let scm = u128::from(target.scm_bytes_free) * u128::from(room) / u128::from(free);
-                (target.scm_bytes_free, target.block_bytes_free) = (scm as u64, room - scm as u64);
-            }
-        }
-        Ok(())
-    }
-
     async fn report_page(
         &self,
         ask: &Ask<E>,

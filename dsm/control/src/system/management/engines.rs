@@ -56,11 +56,6 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.seats.set_replicas(request.ranks, ask.request())?)
             }
-            management::SYSTEM_PROPERTIES => {
-                let request: PropertiesRequest = ask.body()?;
-                self.administrator(ask, request.identity)?;
-                answer(&self.properties.update(request.change, ask.request())?)
-            }
             management::ALL_PROPERTIES => {
                 let request: PropertiesRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;

@@ -16,8 +16,6 @@ use crate::system::membership::{Member, listed};
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a hand-over that has failed, or an error. No change is committed during a hand-over.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
-/// For how long a founder has to be in before it gets the lead.
-const FOUNDER_STEADY: Duration = Duration::from_secs(10);
 /// Engines without a seat that the contacts name.
 const OTHERS: usize = 8;
 
@@ -38,20 +36,19 @@ impl<E: Env> Seats<E> {
     }
 
     async fn move_replicas(&self) {
-        let (clock, mut tried) = (self.service.env.clock(), Vec::new());
+        let clock = self.service.env.clock();
         loop {
-            let pause = self.publish_seats().await.and_then(|()| self.step_seats(&mut tried)).unwrap_or_else(
-                |refusal| {
+            let pause =
+                self.publish_seats().await.and_then(|()| self.step_seats()).unwrap_or_else(|refusal| {
                     tracing::warn!(error = refusal.message, "the metadata replicas cannot move now");
                     RETRY_INTERVAL
-                },
-            );
+                });
             clock.sleep_until(clock.now() + pause).await;
         }
     }
 
-    /// Takes one step, and returns the pause before the next. `tried` has the founders' incarnations that were offered the lead.
-    fn step_seats(&self, tried: &mut Vec<uuid::Uuid>) -> Result<Duration, Refusal> {
+    /// Takes one step, and returns the pause before the next.
+    fn step_seats(&self) -> Result<Duration, Refusal> {
         let ((session, system), before) = (self.of_several()?, self.seat_record()?);
         // After a crash this engine has to find the members that it adds.
         let is_known =
@@ -79,28 +76,7 @@ impl<E: Env> Seats<E> {
                 );
                 record.contacts.seats.retain(|seat| seat.rank != rank);
             }
-            Step::Resign(wanted) => {
-                let founders = self.running_founders(session, &record);
-                heirs = if founders.is_empty() {
-                    wanted
-                } else {
-                    founders.iter().map(|seat| seat.replica).collect()
-                };
-            }
-            // Clients of release 0.2.0 call only the engines of their file.
-            Step::Done if self.service.leadership.config.rank >= record.contacts.founders => {
-                let (engines, now) = (self.roster.engines.borrow(), self.service.env.clock().now());
-                for seat in self.running_founders(session, &record) {
-                    if let Some(member) = engines.get(&seat.rank)
-                        && member.is_in
-                        && now > member.joined + FOUNDER_STEADY
-                        && !tried.contains(&member.join.life)
-                    {
-                        tried.push(member.join.life);
-                        heirs.push(seat.replica);
-                    }
-                }
-            }
+            Step::Resign(wanted) => heirs = wanted,
             Step::Done | Step::Wait => {}
         }
         self.refresh_contacts(&mut record)?;
@@ -136,12 +112,6 @@ impl<E: Env> Seats<E> {
             }
         };
         record.contacts.seats.iter().map(view).collect()
-    }
-
-    fn running_founders(&self, session: &Session<E>, record: &Record) -> Vec<View> {
-        let mut seats = self.views(session, record);
-        seats.retain(|seat| seat.rank < record.contacts.founders && seat.is_wanted && seat.runs);
-        seats
     }
 
     pub(super) fn next_step(&self, session: &Session<E>, record: &Record) -> Step {
