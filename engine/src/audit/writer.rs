@@ -31,14 +31,12 @@ pub struct Writer(Arc<Shared>);
 struct Shared {
     queue: Mutex<Queue>,
     changed: Condvar,
-    /// Takes the lines until the folder may be created.
     log: Log,
     lost: Counter,
     failing: Gauge,
 }
 
 struct Queue {
-    exists: bool,
     lines: Vec<u8>,
     /// Bytes of the lines that the thread has taken, and not written yet.
     taken: usize,
@@ -69,16 +67,9 @@ impl Writer {
     pub fn start(directory: &Path, log: Log, registry: &Registry) -> io::Result<Self> {
         let (files, last) = Files::open(directory)?;
         let scope = registry.scope(&[("rank", "0".into())]);
-        let (exists, last) = (last.is_some(), last.unwrap_or(0));
+        let last = last.unwrap_or(0);
         let shared = Arc::new(Shared {
-            queue: Mutex::new(Queue {
-                exists,
-                lines: Vec::new(),
-                taken: 0,
-                last,
-                settled: last,
-                state: State::Idle,
-            }),
+            queue: Mutex::new(Queue { lines: Vec::new(), taken: 0, last, settled: last, state: State::Idle }),
             changed: Condvar::new(),
             log,
             lost: scope.counter("engine_audit_lines_lost_total", "Lines of the audit log that were dropped."),
@@ -101,22 +92,11 @@ impl Writer {
 }
 
 impl AuditLog for Writer {
-    fn exists(&self) -> bool {
-        self.0.lock().exists
-    }
-
-    fn create(&self) {
-        self.0.lock().exists = true;
-    }
-
     fn append(&self, record: &AuditRecord) -> u64 {
         let mut queue = self.0.lock();
         queue.last += 1;
         let line = record.line(queue.last);
-        if !queue.exists {
-            self.0.log.add_line(format!("audit: {line}").as_bytes());
-            queue.settled = queue.last;
-        } else if queue.bytes() + line.len() < QUEUE_BYTES_MAX {
+        if queue.bytes() + line.len() < QUEUE_BYTES_MAX {
             queue.lines.extend_from_slice(line.as_bytes());
             queue.lines.push(b'\n');
             self.0.changed.notify_all();

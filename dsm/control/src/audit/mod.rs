@@ -36,12 +36,6 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Where the lines of an engine go. No method blocks.
 pub trait AuditLog {
-    /// Whether the log has its place on media.
-    fn exists(&self) -> bool;
-
-    /// Gives it that place. The last release cannot open the storage afterwards.
-    fn create(&self);
-
     /// Adds a line, and returns its number. A line that is lost uses its number up.
     fn append(&self, record: &Record) -> u64;
 
@@ -86,22 +80,15 @@ impl<E: Env> Audit<E> {
         }
     }
 
-    /// The services start. An engine that may still go back to the last release must not create the log.
-    pub(crate) fn start(&self, may_create: bool) {
-        if may_create {
-            self.log.create();
-        }
-        if self.log.exists() {
-            self.write(Record::new("audit_start", None));
-        }
+    /// The services start.
+    pub(crate) fn start(&self) {
+        self.write(Record::new("audit_start", None));
     }
 
     /// The services have stopped in order.
     pub(crate) fn stop(&self) {
         self.count_excess();
-        if self.log.exists() {
-            self.write(Record::new("audit_stop", None));
-        }
+        self.write(Record::new("audit_stop", None));
     }
 
     /// To be called on arrival: the credentials of a peer go with its connection.
@@ -186,9 +173,6 @@ impl<E: Env> Audit<E> {
 impl<E: Env> Audited<E> {
     /// Logs a change. The request must be served right after this, with no suspension in between.
     pub async fn begin(&mut self, service: &PoolService<E>, ask: &Ask<E>) -> Result<(), Refusal> {
-        if !self.audit.log.exists() && service.leadership.has_feature_level(2) == Ok(true) {
-            self.audit.start(true);
-        }
         let Some(kind) = requests::kind(self.module, ask) else { return Ok(()) };
         let mut begun = None;
         if kind == Kind::Change {

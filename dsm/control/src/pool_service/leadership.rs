@@ -11,7 +11,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{Limits, ServiceConfig};
+use super::ServiceConfig;
 use crate::records;
 
 /// The key of the system's feature level, among the records of the system.
@@ -64,20 +64,6 @@ impl<E: Env> Leadership<E> {
         let Some(session) = &self.session else { return Ok(true) };
         let stored = session.get(Uuid::nil(), Table::Main, FEATURE_LEVEL_KEY)?;
         Ok(stored.map_or(Ok(FEATURE_LEVEL_MIN), |bytes| records::decode(&bytes))? >= level)
-    }
-
-    /// Refuses as an older engine would, so that clients fall back in one way.
-    pub fn unless_level_1(&self) -> Result<(), Refusal> {
-        let text = "this needs all engines to run this release; finish the upgrade";
-        self.has_feature_level(2)?.then_some(()).ok_or_else(|| Refusal::new(Status::NO_SUCH_PROCEDURE, text))
-    }
-
-    /// Users have no limits of their own until an administrator can change those.
-    pub fn limits_in_force(&self) -> Limits {
-        match self.has_feature_level(2) {
-            Ok(true) => self.config.limits,
-            _ => Limits { user_containers: u64::MAX, user_handles: u64::MAX, ..self.config.limits },
-        }
     }
 
     /// Who asks: as the kernel says, or as the client says if that is enough here.

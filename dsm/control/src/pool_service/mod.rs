@@ -129,7 +129,7 @@ impl<E: Env> PoolService<E> {
         let credits = Credits::new(env, &leadership, &pools, &recalls, &commands, &handles, &quotas);
         let containers = Containers::new(env, &leadership, &time, &pools, &commands, &handles);
         let properties = Properties::new(&time, &pools, &admission, &recalls, &commands, &quotas);
-        let queries = Queries::new(&leadership, &pools, &surveyor, &handles);
+        let queries = Queries::new(&pools, &surveyor, &handles);
         let s3 = S3Access::new(env, &leadership, &pools, &admission, &commands);
         Rc::new(Self {
             env: env.clone(),

@@ -14,32 +14,19 @@ use daos_dsm_base::refusal::Refusal;
 use daos_types::Epoch;
 use daos_xstream::{Env, rpc::Status};
 
-use super::{
-    Ask, command::stranger_of, handles::Handles, leadership::Leadership, pools::Pools, surveys::Surveyor,
-};
+use super::{Ask, command::stranger_of, handles::Handles, pools::Pools, surveys::Surveyor};
 use crate::records::Activity;
 
 /// Answers queries of pools and containers.
 pub struct Queries<E: Env> {
-    leadership: Rc<Leadership<E>>,
     pools: Rc<Pools<E>>,
     surveyor: Rc<Surveyor<E>>,
     handles: Rc<Handles<E>>,
 }
 
 impl<E: Env> Queries<E> {
-    pub fn new(
-        leadership: &Rc<Leadership<E>>,
-        pools: &Rc<Pools<E>>,
-        surveyor: &Rc<Surveyor<E>>,
-        handles: &Rc<Handles<E>>,
-    ) -> Rc<Self> {
-        Rc::new(Self {
-            leadership: leadership.clone(),
-            pools: pools.clone(),
-            surveyor: surveyor.clone(),
-            handles: handles.clone(),
-        })
+    pub fn new(pools: &Rc<Pools<E>>, surveyor: &Rc<Surveyor<E>>, handles: &Rc<Handles<E>>) -> Rc<Self> {
+        Rc::new(Self { pools: pools.clone(), surveyor: surveyor.clone(), handles: handles.clone() })
     }
 
     pub async fn pool(&self, ask: &Ask<E>) -> Result<PoolQueryReply, Refusal> {
@@ -99,7 +86,6 @@ impl<E: Env> Queries<E> {
     }
 
     pub async fn container_info(&self, ask: &Ask<E>) -> Result<ContainerInfo, Refusal> {
-        self.leadership.unless_level_1()?;
         let (pool, container) = self.pools.open_container(ask, Capabilities::NONE)?;
         let info = {
             let mut tables = pool.tables.borrow_mut();
@@ -122,10 +108,6 @@ impl<E: Env> Queries<E> {
 
     /// Answers [`ORIGIN`](daos_dsm::rpc::container::ORIGIN).
     pub async fn container_origin(&self, ask: &Ask<E>) -> Result<Origin, Refusal> {
-        if !self.leadership.has_feature_level(3)? {
-            let text = "this needs all engines to run this release; finish the upgrade";
-            return Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text));
-        }
         let (pool, container) = self.pools.open_container(ask, Capabilities::GET_PROPERTIES)?;
         let owner = pool.tables.borrow_mut().container(container)?.record.ownership.owner.uid;
         let stranger = stranger_of(&pool, container)?;

@@ -207,10 +207,7 @@ impl<E: Env> Surveyor<E> {
     /// Has the targets count a container again.
     pub async fn recount(&self, ask: &Ask<E>) -> Result<ContainerSpace, Refusal> {
         let (pool, container) = self.pools.open_container(ask, Capabilities::WRITE)?;
-        let order = match self.leadership.has_feature_level(2)? {
-            true => Order::Recount { pool: pool.uuid, container },
-            false => Order::ContainerSpace { pool: pool.uuid, container },
-        };
+        let order = Order::Recount { pool: pool.uuid, container };
         let _place = self.admission.slow_order_place(ask, &pool).await?;
         pool.targets_for(container).sum_held(order).await
     }

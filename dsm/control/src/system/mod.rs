@@ -102,7 +102,7 @@ pub async fn start<E: Env>(
     start_host: StartHost<E>,
 ) -> Result<(), Refusal> {
     if let Some(audit) = env.locals().get::<Audit<E>>().filter(|_| env.core() == CoreId(0)) {
-        audit.start(config.system.is_none());
+        audit.start();
     }
     let several = config.system.as_ref().map(|system| several::Links::open(endpoint, &config, system));
     if several.is_some() {

@@ -97,7 +97,7 @@ pub struct Charge {
     /// The payer of the account before the batch, and after it.
     payers: (u32, u32),
     /// The same of its owner. `None` below feature level 3, where no share is stored.
-    owners: Option<(u32, u32)>,
+    owners: (u32, u32),
 }
 
 impl Tables {
@@ -157,9 +157,7 @@ impl<E: Env> PoolState<E> {
             self.rdb.check_share(room, self.accounts.borrow().sum() + more)?;
             self.rdb.check_room(room)?;
         }
-        if let Some(owners) = owners {
-            booking.put(owners, &mut batch);
-        }
+        booking.put(owners, &mut batch);
         submit(batch)?;
         self.accounts.borrow_mut().book(booking);
         Ok(())
@@ -234,7 +232,6 @@ impl<E: Env> Budgets<E> {
             }
         }
         let standing = self.standing(pool, user.unwrap_or(payer))?;
-        let owners = self.leadership.has_feature_level(3)?.then_some(owners);
         let left = pool.charge.replace(Some(Charge { account, standing, is_free_to_grow, payers, owners }));
         assert!(left.is_none(), "a charge is for the batch of its own command");
         let applied = apply();
@@ -287,15 +284,13 @@ impl<E: Env> Budgets<E> {
         Ok(Standing { uid, record_bytes, handle_bytes, budget, little_bytes })
     }
 
-    /// The budget of a user, or of the default user. Nobody has one until an administrator can raise it.
+    /// The budget of a user, or of the default user.
     fn budget(&self, pool: &PoolState<E>, subject: QuotaSubject) -> Result<Option<u64>, Refusal> {
         let own = pool.tables.borrow().budgets.get(&subject).copied().unwrap_or_default();
         Ok(match (own, Ledger::default_of(subject)) {
             (QuotaLimit::AtMost(bytes), _) => Some(bytes),
             (QuotaLimit::Inherited, Some(default)) => self.budget(pool, default)?,
-            (QuotaLimit::Inherited, None)
-                if subject == QuotaSubject::DefaultUser && self.leadership.has_feature_level(3)? =>
-            {
+            (QuotaLimit::Inherited, None) if subject == QuotaSubject::DefaultUser => {
                 Some(usual_budget(pool.rdb.size()?))
             }
             _ => None,

@@ -22,7 +22,7 @@ impl<E: Env> Commands<E> {
         apply: impl FnOnce() -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         let next = pool.tables.borrow().activity_after(command, self.time.epoch_now());
-        if next.is_none() || !self.leadership.has_feature_level(2)? {
+        if next.is_none() {
             return apply();
         }
         pool.activity.set(next);

@@ -40,7 +40,7 @@ impl<E: Env> Commands<E> {
     /// Applies a command to a pool.
     pub fn apply(&self, pool: &PoolState<E>, command: &Command) -> Result<Option<Removal>, Refusal> {
         self.budgets.within_budget((pool, None), command, || {
-            self.noting_activity(pool, command, || pool.apply(command, &self.leadership.limits_in_force()))
+            self.noting_activity(pool, command, || pool.apply(command, &self.leadership.config.limits))
         })
     }
 
@@ -54,9 +54,8 @@ impl<E: Env> Commands<E> {
     ) -> Result<(), Refusal> {
         let request = if self.env.planted(Bug::ForgottenRequest) { 0 } else { request };
         ask.is_known.set(pool.calls.borrow().outcome(request).is_some());
-        let apply = || {
-            pool.apply_once((request, self.env.clock().now()), command, &self.leadership.limits_in_force())
-        };
+        let apply =
+            || pool.apply_once((request, self.env.clock().now()), command, &self.leadership.config.limits);
         let apply = || self.marking_strangers((pool, ask.handle), command, apply);
         let asking = (!matches!(command, Command::Owner { asking: None, .. })).then_some(ask.handle);
         self.budgets.within_budget((pool, asking), command, || self.noting_activity(pool, command, apply))

@@ -49,10 +49,8 @@ impl<E: Env> Commands<E> {
         apply: impl FnOnce() -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         let mark = self.mark_after(pool, handle, command);
-        if mark.is_some() && self.leadership.has_feature_level(3)? {
-            let left = pool.mark.replace(mark);
-            assert!(left.is_none(), "a mark is stored in the batch of its own command");
-        }
+        let left = pool.mark.replace(mark);
+        assert!(left.is_none(), "a mark is stored in the batch of its own command");
         let applied = apply();
         pool.mark.set(None);
         applied

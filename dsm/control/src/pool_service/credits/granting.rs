@@ -74,12 +74,6 @@ impl Tables {
 impl<E: Env> Credits<E> {
     /// Answers [`CREDIT`](daos_dsm::rpc::container::CREDIT).
     pub async fn serve(&self, ask: &Ask<E>) -> Result<CreditReply, Refusal> {
-        if !self.leadership.has_feature_level(3)? {
-            return Err(Refusal::new(
-                Status::NO_SUCH_PROCEDURE,
-                "credits need the new release on all engines",
-            ));
-        }
         let (CreditRequest { number, verb }, handle) = (ask.body()?, ask.handle);
         let (pool, container) = self.pools.open_container(ask, Capabilities::WRITE)?;
         if pool.tables.borrow_mut().container(container)?.settings.kind != ContainerKind::Timed {

@@ -33,10 +33,6 @@ impl<E: Env> Epochs<E> {
         let IdentityRequest { epoch, remembers } = ask.body()?;
         let needed = if remembers { Capabilities::WRITE } else { Capabilities::READ };
         let (pool, container) = self.pools.open_container(ask, needed)?;
-        if !self.leadership.has_feature_level(2)? {
-            // The programs of level 1 may still come back, and refuse a copy that has identities.
-            return Ok(SnapshotIdentity::Unknown);
-        }
         let mut remembered: Vec<(Epoch, u64)> =
             stored(&pool, &records::key(Kind::Identities, &[container.as_bytes()]))?;
         let earlier = remembered.iter().find(|(other, _)| *other == epoch).map(|(_, number)| *number);

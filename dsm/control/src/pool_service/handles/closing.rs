@@ -102,7 +102,7 @@ impl<E: Env> Handles<E> {
             open.revoked = true;
         }
         if !self.env.planted(Bug::SkippedRevocation) {
-            self.holders(pool, handle).await.tell(self.revocation(pool, handle)?).await?;
+            self.holders(pool, handle).await.tell(self.revocation(pool, handle)).await?;
         }
         let is_timed = info.kind == ContainerKind::Timed;
         let HandleInfo { container, cookie, .. } = info;
@@ -137,15 +137,12 @@ impl<E: Env> Handles<E> {
     }
 
     /// The order that has targets refuse a handle.
-    fn revocation(&self, pool: &PoolState<E>, handle: Uuid) -> Result<Order, Refusal> {
-        if !self.leadership.has_feature_level(3)? {
-            return Ok(Order::HandleRevoke { handle });
-        }
+    fn revocation(&self, pool: &PoolState<E>, handle: Uuid) -> Order {
         let mut close = pool.closes.borrow_mut().begin(handle, || self.env.rng().next_u64());
         if self.env.has_defect(FORGOTTEN_CLOSE) {
             close.oldest = close.number;
         }
-        Ok(Order::HandleClose { handle, close })
+        Order::HandleClose { handle, close }
     }
 
     pub async fn discard_everywhere(
@@ -189,12 +186,10 @@ impl<E: Env> Handles<E> {
     pub async fn handles_closed(&self, ask: &Ask<E>) -> Result<HandlesClosed, Refusal> {
         let HandlesClosed { mut handles } = ask.body()?;
         let (pool, container) = self.pools.open_container(ask, Capabilities::READ)?;
-        // A client stores its alias once that counts as open. A leader of the last release would then break its locks.
-        let knows_aliases = self.leadership.has_feature_level(2)?;
         handles.retain(|name| {
             let tables = pool.tables.borrow();
             !tables.container_of.range(candidates(*name)).any(|(handle, open_for)| {
-                *open_for == container && (handle == name || knows_aliases && alias_of(*handle) == *name)
+                *open_for == container && (handle == name || alias_of(*handle) == *name)
             })
         });
         pool.rdb.settled().await?;

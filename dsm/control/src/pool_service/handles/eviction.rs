@@ -44,10 +44,7 @@ impl<E: Env> Handles<E> {
     /// Has the sweep finish what a former leader began: handles that these targets refuse already. Their users have been told so,
     /// and close them no more.
     pub async fn take_up_closes(&self, pool: &PoolState<E>, targets: &Targets<E>) -> Result<(), Refusal> {
-        let mut answers = match self.leadership.has_feature_level(3)? {
-            true => targets.ask(Order::UnfinishedCloses).await?,
-            false => vec![Answer::TooMany],
-        };
+        let mut answers = targets.ask(Order::UnfinishedCloses).await?;
         if answers.iter().any(|answer| matches!(answer, Answer::TooMany)) {
             let handles: Vec<Uuid> = pool.tables.borrow().container_of.keys().copied().collect();
             answers = targets.ask(Order::Revoked { handles }).await?;

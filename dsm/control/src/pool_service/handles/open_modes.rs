@@ -40,7 +40,6 @@ impl<E: Env> Handles<E> {
         request: &ContainerOpen,
         mode: OpenMode,
     ) -> Result<Capabilities, Refusal> {
-        self.leadership.unless_level_1()?;
         let (capabilities, evicted) = pool.tables.borrow().plan_mode(ask.handle, container, request, mode)?;
         if evicted.is_empty() {
             return Ok(capabilities);

@@ -99,12 +99,11 @@ impl<E: Env> Handles<E> {
             return Err(Refusal::new(Status::BAD_HANDLE, "the handle was closed"));
         }
         let is_new = !pool.tables.borrow().container_of.contains_key(&handle);
-        let may_be_narrow = is_new && self.leadership.has_feature_level(3)?;
         self.commands.apply(pool, &Command::Open(open))?;
         let tables = pool.tables.borrow();
         let (info, (_, open)) = (tables.info(pool.uuid, handle)?, tables.open_handle(handle)?);
         // A writer of a read-only copy is told as a reader. A vpool that asked after the copy's promotion would let it write.
-        if may_be_narrow && info.kind == ContainerKind::Timed && info.capabilities == open.capabilities {
+        if is_new && info.kind == ContainerKind::Timed && info.capabilities == open.capabilities {
             pool.askers.begin(handle);
         }
         Ok(())

@@ -20,10 +20,6 @@ fn unless_user(subject: QuotaSubject) -> Result<(), Refusal> {
 impl<E: Env> Quotas<E> {
     /// Changes a budget, for a caller that was verified to be an administrator.
     pub async fn budget_set(&self, ask: &Ask<E>, request: &BudgetSet) -> Result<QuotaAmount, Refusal> {
-        if !self.leadership.has_feature_level(3)? {
-            let text = "this needs all engines to run this release; finish the upgrade";
-            return Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text));
-        }
         let (pool, BudgetSet { subject, limit, .. }) = (self.pools.named(&request.pool)?, request);
         self.pools.unless_busy(pool.uuid)?;
         unless_user(*subject)?;

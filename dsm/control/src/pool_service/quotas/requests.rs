@@ -78,7 +78,6 @@ async fn recall<E: Env>(
 impl<E: Env> Quotas<E> {
     /// Changes limits, for a caller that was verified to be an administrator.
     pub async fn set(&self, ask: &Ask<E>, request: &QuotaSet) -> Result<QuotaUse, Refusal> {
-        self.leadership.unless_level_1()?;
         let (pool, change) = (self.pools.named(&request.pool)?, request.change);
         self.pools.unless_busy(pool.uuid)?;
         let container = |name: &Name| {
@@ -186,7 +185,7 @@ impl<E: Env> Quotas<E> {
             // Otherwise gifts would get round the limit of containers that holds without a setting.
             if is_ordinary
                 && is_gift
-                && tables.containers.len() as u64 > self.leadership.limits_in_force().user_containers
+                && tables.containers.len() as u64 > self.leadership.config.limits.user_containers
             {
                 let text = "the pool has so many containers that only an administrator can change an owner: dmg container set-owner";
                 return Err(Refusal::new(Status::NOT_PERMITTED, text));
@@ -236,7 +235,6 @@ impl<E: Env> Quotas<E> {
 
     /// Lists all subjects, for a caller that was verified to be an administrator.
     pub async fn list(&self, ask: &Ask<E>, request: &QuotaList) -> Result<QuotaPage, Refusal> {
-        self.leadership.unless_level_1()?;
         let pool = self.pools.named(&request.pool)?;
         let subjects = {
             let ledger = &pool.tables.borrow().ledger;
@@ -253,7 +251,6 @@ impl<E: Env> Quotas<E> {
 
     /// Lists the user of a pool handle, and those of the user's groups and containers that have a quota.
     pub async fn own_quotas(&self, ask: &Ask<E>) -> Result<QuotaPage, Refusal> {
-        self.leadership.unless_level_1()?;
         let pool = self.pools.pool_of(ask.handle, &ask.responder)?;
         let subjects = {
             let tables = pool.tables.borrow();

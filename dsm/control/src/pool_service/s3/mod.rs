@@ -73,7 +73,6 @@ impl<E: Env> S3Access<E> {
     pub async fn export(&self, ask: &Ask<E>) -> Result<bool, Refusal> {
         let (pool, container) = self.pools.open_container(ask, Capabilities::GET_PROPERTIES)?;
         if let Some(is_wanted) = ask.body::<Option<bool>>()? {
-            self.leadership.unless_level_1()?;
             pool.tables.borrow().container_ownership(ask.handle, Capabilities::SET_ACL)?;
             let properties = pool.tables.borrow_mut().container(container)?.properties(0);
             if is_wanted && (properties.layout != "POSIX" || properties.kind != ContainerKind::Timed) {
@@ -93,7 +92,6 @@ impl<E: Env> S3Access<E> {
 
     /// Answers a caller that was verified to be an administrator.
     pub async fn serve(&self, ask: &Ask<E>, request: S3Request) -> Result<Vec<u8>, Refusal> {
-        self.leadership.unless_level_1()?;
         let reply = match request {
             S3Request::AddKey(key) => {
                 answer(&self.admission.change_system_once(ask.request(), || self.add_key(&key))?)

@@ -22,10 +22,6 @@ const PATIENCE: Duration = Duration::from_secs(1);
 impl<E: Env> System<E> {
     /// The sums of what each target lists. A user who is among the busiest of no target is missed.
     pub(super) async fn top(&self) -> Result<Top, Refusal> {
-        if !self.service.leadership.has_feature_level(2)? {
-            let text = "some engines are too old to tell who is busy; upgrade all of them";
-            return Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text));
-        }
         let clock = self.service.env.clock();
         let ask = async |id: &TargetId| {
             let target = self.service.reach.to(vec![*id]);

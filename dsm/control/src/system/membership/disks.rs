@@ -18,9 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 impl<E: Env> Nodes<E> {
     async fn ask_disk(&self, rank: u32) -> Option<Answer> {
-        self.roster
-            .life_of(rank)
-            .filter(|_| self.service.leadership.has_feature_level(2).unwrap_or(false))?;
+        self.roster.life_of(rank)?;
         let (clock, first) =
             (self.service.env.clock(), self.service.reach.to(vec![TargetId { rank, index: 0 }]));
         timeout(clock, clock.now() + PATIENCE, first.ask(Order::Disk)).await.ok()?.ok()?.pop()

@@ -98,11 +98,6 @@ impl<E: Env> EngineTimeout<E> {
         if seconds == self.seconds() {
             return Ok(());
         }
-        if !self.service.leadership.has_feature_level(2)? {
-            return invalid(
-                "some engines have an older release, which has no engine_timeout; upgrade them first",
-            );
-        }
         let running = if self.service.env.has_defect(EARLY_BOUND) { 0 } else { self.bound().as_secs() };
         self.store(seconds, or_default(seconds).max(running))?;
         if self.service.env.has_defect(UNSETTLING_RISE) {

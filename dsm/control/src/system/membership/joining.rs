@@ -147,7 +147,7 @@ impl<E: Env> Membership<E> {
         let Some(member) = engines.get_mut(&join.rank).filter(|member| member.join.life == join.life) else {
             return Ok(join.clone());
         };
-        if member.is_in && join.bytes != member.join.bytes && self.offers.may_offer_less(join)? {
+        if member.is_in && join.bytes != member.join.bytes && self.offers.may_offer_less(join) {
             self.offers.refresh_offer_soon(join.rank);
         } else if member.is_in && join.bytes > member.join.bytes {
             self.register.note_offer(join.rank, join.bytes)?;

@@ -105,9 +105,6 @@ impl<E: Env> Keys<E> {
                 _ => Ok(NODE_SUBJECTS.start),
             };
         };
-        if !self.service.leadership.has_feature_level(3)? {
-            return invalid("some engines are too old for the keys of nodes; upgrade all of them");
-        }
         let nodes = self.register.nodes()?;
         let known = match nodes.values().find(|node| node.name == name) {
             Some(node) => node.keys,

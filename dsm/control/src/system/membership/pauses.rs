@@ -2,8 +2,8 @@
 //!
 //! # Invariant
 //!
-//! * A pool is paused if one of its engines is marked, and the list of paused pools has it. Release 0.2.0 knows only the marks, so
-//!   there is no list before feature level 2. Without a list the marks decide alone.
+//! * A pool is paused if one of its engines is marked, and the list of paused pools has it. Stored metadata may have
+//!   marks and no list. Then the marks decide alone.
 
 use std::collections::BTreeSet;
 
@@ -46,11 +46,7 @@ impl<E: Env> Roster<E> {
 impl<E: Env> Maintenance<E> {
     /// Puts a pool on the list, or takes it off. Returns the engines of the listed pools. The session settles it.
     pub(super) fn list_as_paused(&self, pool: Uuid, is_paused: bool) -> Result<BTreeSet<u32>, Refusal> {
-        let (Some(session), true) =
-            (&self.service.leadership.session, self.service.leadership.has_feature_level(2)?)
-        else {
-            return Ok(BTreeSet::new());
-        };
+        let Some(session) = &self.service.leadership.session else { return Ok(BTreeSet::new()) };
         let pools = self.service.pools.served();
         let paused = pools.values().filter(|pool| self.roster.is_paused(&pool.tables.borrow().map));
         let mut list: BTreeSet<Uuid> = paused.map(|pool| pool.uuid).collect();
@@ -62,7 +58,7 @@ impl<E: Env> Maintenance<E> {
                 );
                 return Err(Refusal::new(Status::INVALID, text));
             }
-            // Only the marks of release 0.2.0 pause so many. All go on, as they would there.
+            // Only stored marks without a list pause so many. All of those pools go on.
             list.clear();
         }
         if is_news {

@@ -76,9 +76,6 @@ impl<E: Env> Properties<E> {
             _ if self.service.leadership.session.is_none() => {
                 Err("this engine is alone, so nothing is resynced")
             }
-            _ if matches!(self.service.leadership.has_feature_level(2), Ok(false)) => {
-                Err("resync_rate needs feature level 2; upgrade all engines first")
-            }
             Some(rate) if !SystemProperties::RESYNC_RATE.contains(&rate) => {
                 Err("resync_rate is out of range; choose from 1MiB to 100GiB")
             }

@@ -147,10 +147,6 @@ impl<E: Env> Maintenance<E> {
         }
         self.roster.check_known(&[rank])?;
         let in_use = |text: String| Err(Refusal::new(Status::IN_USE, text));
-        if !self.service.leadership.has_feature_level(2)? {
-            let text = "some engines have an older release; upgrade them first, or give lost ones up with dmg system replace";
-            return Err(Refusal::new(Status::INVALID, text));
-        }
         if self.seats.has_seat(rank) {
             return in_use(format!(
                 "engine {rank} has a metadata replica; name other engines with dmg system set-replicas first"

@@ -73,7 +73,6 @@ impl<E: Env> Provisioner<E> {
             && self.roster.life_of(rank).is_some()
             && self.service.pools.served().get(&pool.uuid).is_some_and(|served| Rc::ptr_eq(served, pool))
             && self.service.pools.unless_busy(pool.uuid).and(self.accounts.unless_growing(pool.uuid)).is_ok()
-            && self.service.leadership.has_feature_level(2).unwrap_or(false)
     }
 
     async fn remove_leftover(&self, pool: &PoolState<E>, there: &[TargetId]) -> Result<(), Refusal> {

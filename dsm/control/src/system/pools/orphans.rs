@@ -58,13 +58,13 @@ impl<E: Env> Orphans<E> {
         }
     }
 
-    fn is_on(&self) -> Result<bool, Refusal> {
-        Ok(self.service.leadership.session.is_some() && self.service.leadership.has_feature_level(2)?)
+    fn is_on(&self) -> bool {
+        self.service.leadership.session.is_some()
     }
 
     /// Tells the engines of a new pool that it is complete. The pool does not depend on their answers.
     pub async fn announce(&self, pool: Uuid, ranks: Vec<u32>) {
-        if self.is_on().unwrap_or(false) {
+        if self.is_on() {
             self.untold.borrow_mut().insert(pool, ranks.iter().copied().collect());
             let tell = |rank| self.tell_complete(pool, rank);
             let clock = self.service.env.clock();
@@ -74,7 +74,7 @@ impl<E: Env> Orphans<E> {
 
     /// Tells the engines that may have missed that, because they or an earlier leader have failed.
     pub async fn announce_again(&self) {
-        if !self.is_on().unwrap_or(false) {
+        if !self.is_on() {
             return;
         }
         let (clock, due) = (self.service.env.clock(), self.due_announcements());
@@ -107,7 +107,7 @@ impl<E: Env> Orphans<E> {
 
     /// Refuses to remove a pool from an engine if it may have served, and nobody has destroyed it.
     pub async fn check_removal(&self, pool: Uuid, rank: u32) -> Result<(), Refusal> {
-        if self.is_on()?
+        if self.is_on()
             && !self.register.is_buried(pool)
             && let Answer::Pools(complete) =
                 self.service.reach.ask_inventory(rank, InventoryOrder::IfComplete(pool)).await?
@@ -159,7 +159,7 @@ impl<E: Env> Orphans<E> {
     /// The orphans, each with its engines.
     async fn find(&self) -> Result<BTreeMap<Uuid, Vec<u32>>, Refusal> {
         let mut found = BTreeMap::<Uuid, Vec<u32>>::new();
-        if !self.is_on()? {
+        if !self.is_on() {
             return Ok(found);
         }
         let (clock, ranks) =

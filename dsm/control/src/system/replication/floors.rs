@@ -37,28 +37,18 @@ const SCRUB_ORDERS: (u32, Duration) = (30, Duration::from_secs(2));
 pub struct Floors<E: Env> {
     service: Rc<PoolService<E>>,
     roster: Rc<Roster<E>>,
-    /// The system has the feature level for floors.
-    has_floors: Cell<bool>,
     /// The ordinals that have gone back in pools without a table, by pool and engine.
     shares_behind: RefCell<BTreeMap<(Uuid, u32), Vec<u32>>>,
 }
 
 impl<E: Env> Floors<E> {
     pub(super) fn new(service: &Rc<PoolService<E>>, roster: &Rc<Roster<E>>) -> Rc<Self> {
-        Rc::new(Self {
-            service: service.clone(),
-            roster: roster.clone(),
-            has_floors: Cell::default(),
-            shares_behind: RefCell::default(),
-        })
+        Rc::new(Self { service: service.clone(), roster: roster.clone(), shares_behind: RefCell::default() })
     }
 
     /// A lone engine keeps none: its metadata goes back with its vpools.
     pub fn keeps_floors(&self) -> bool {
-        if !self.has_floors.get() && self.service.leadership.session.is_some() {
-            self.has_floors.set(self.service.leadership.has_feature_level(2).unwrap_or(false));
-        }
-        self.has_floors.get() && !self.service.env.has_defect(BELIEVED_ROW)
+        self.service.leadership.session.is_some() && !self.service.env.has_defect(BELIEVED_ROW)
     }
 
     /// Gives an order to a primary. Returns its mark after that, too.

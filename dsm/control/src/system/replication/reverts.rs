@@ -110,9 +110,6 @@ impl<E: Env> Recovery<E> {
             return Ok(count as u32);
         }
         let pool = self.service.pools.named(&request.pool)?;
-        if pool.has_table() && !self.floors.keeps_floors() {
-            return Err(Refusal::new(Status::INVALID, "upgrade all engines first; see docs/upgrading.md"));
-        }
         let (rows, name, mut chosen) = (pool.tables.borrow().rows.len() as u32, pool.name(), Vec::new());
         for vpool in (0..rows).map(|ordinal| VpoolName { pool: pool.uuid, ordinal }) {
             let before = row_of(&pool, vpool);

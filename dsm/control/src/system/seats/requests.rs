@@ -52,11 +52,6 @@ impl<E: Env> Seats<E> {
             return invalid("name 1, 3 or 5 different engines: more than half of them have to run");
         }
         self.roster.check_known(&ranks)?;
-        if !self.service.leadership.has_feature_level(2)? {
-            return invalid(
-                "some engines run a release that cannot move its metadata; upgrade all of them first",
-            );
-        }
         let mut record = match self.seat_record() {
             Ok(record) if record.wanted == ranks => return self.store_seats(record),
             Ok(record) => record,

@@ -153,9 +153,8 @@ impl<E: Env> Cells<E> {
         {
             return Err(Refusal::new(Status::TRY_AGAIN, "the engine has not joined"));
         }
-        let has_tombstones = self.service.leadership.has_feature_level(2)?;
         let is_destroyed = |pool: &Uuid| {
-            (!has_tombstones || self.register.is_buried(*pool))
+            self.register.is_buried(*pool)
                 && !self.service.pools.served().contains_key(pool)
                 && !self.service.pools.busy.borrow().contains_key(pool)
         };

@@ -108,10 +108,8 @@ impl<E: Env> Offers<E> {
     }
 
     /// Whether the offer of an engine can fall within one incarnation.
-    pub fn may_offer_less(&self, join: &Join) -> Result<bool, Refusal> {
-        Ok(join.drive_faults.is_some()
-            && self.service.leadership.has_feature_level(2)?
-            && !self.service.env.has_defect(LATE_OFFER))
+    pub fn may_offer_less(&self, join: &Join) -> bool {
+        join.drive_faults.is_some() && !self.service.env.has_defect(LATE_OFFER)
     }
 
     pub fn refresh_offer_soon(self: &Rc<Self>, rank: u32) {
@@ -134,11 +132,7 @@ impl<E: Env> Offers<E> {
         else {
             return self.nodes.ask_node(rank, request).await;
         };
-        if !self.service.leadership.has_feature_level(2)? {
-            let text = "drives grow and leave from feature level 2 on; upgrade all engines first";
-            return Err(Refusal::new(Status::INVALID, text));
-        }
-        // The level is agreed on before an engine stores what an older release cannot read.
+        // A former leader must not have a drive grow or leave.
         self.service.leadership.leads_still().await?;
         let change = OfferChange::begin(self, rank)?;
         if let Reshape::Remove(drive) = reshape {

@@ -115,10 +115,8 @@ impl<E: Env> Clocks<E> {
         self.service.time.ahead.set(ahead_for(env.clock().now(), first_ms, newest));
         assert!(self.service.time.epoch_ms() >= seen_ms, "a start moves epochs only ahead");
         if let Some(mut entry) = entry {
-            // Without a record, a long pause may be one in which the system was only idle. Leaders of release 0.2.0 keep none.
-            let is_kept = self.service.leadership.session.is_none()
-                || self.service.leadership.has_feature_level(2).unwrap_or(false);
-            entry.is_reported &= stored_ms.is_some() && is_kept || wall_ms < seen_ms;
+            // Without a record, a long pause may be one in which the system was only idle.
+            entry.is_reported &= stored_ms.is_some() || wall_ms < seen_ms;
             self.note(entry);
         }
     }
