@@ -76,9 +76,7 @@ pub(super) struct Shared<E: Env> {
     pub scrubbing: Rc<Semaphore>,
     /// The way to other engines, if there are any.
     pub links: RefCell<Option<Rc<Engines<E>>>>,
-    /// The system is known to work at feature level 2: only then the leader asks for marks.
-    pub has_level_2: std::cell::Cell<bool>,
-    /// The system's feature level, as the last grant of a lease has told it; 0 below level 3.
+    /// The system's feature level, as the last grant of a lease has told it; 0 before the first one, and in a lone engine.
     pub feature_level: std::cell::Cell<u32>,
     /// How many handles its targets have revoked.
     pub revocations: std::cell::Cell<usize>,
@@ -111,7 +109,6 @@ impl<E: Env> Shared<E> {
             meters: Meters::default(),
             scrubbing: Semaphore::new(1),
             links: RefCell::default(),
-            has_level_2: false.into(),
             feature_level: 0.into(),
             revocations: 0.into(),
             orders: OrderCounts::new(&metrics),
@@ -176,17 +173,10 @@ impl<E: Env> Shared<E> {
         });
     }
 
-    /// Whether the services are known to understand the questions of feature level 3. Those of a lone engine do.
-    pub fn has_level_3(&self) -> bool {
-        self.feature_level.get() >= 3 || self.links.borrow().is_none()
-    }
-
     /// Asks what `vpool` has to know of a handle that a client uses. The caller installs it in the same step.
     pub async fn handle_asked(&self, handle: Uuid, vpool: TargetId) -> Result<HandleInfo, Refusal> {
-        let question =
-            if self.has_level_3() { Question::HandleFor { handle, vpool } } else { Question::Handle(handle) };
         let before = self.revocations.get();
-        match self.ask(question).await? {
+        match self.ask(Question::HandleFor { handle, vpool }).await? {
             // The revocation of this handle may have overtaken the answer, and be forgotten already.
             _ if self.revocations.get() - before > KNOWN_MAX
                 && !self.env.has_defect(FORGOTTEN_REVOCATION) =>

@@ -160,10 +160,7 @@ impl<E: Env> Target<E> {
         users: UseTable,
         (transactions, records, margin): (Transactions, Vec<GateRecord>, u64),
     ) -> Result<(), Refusal> {
-        // Before that, an engine of the release before may have to open it.
-        if self.shared.has_level_2.get() || self.shared.links.borrow().is_none() {
-            vpool.allow_claims();
-        }
+        vpool.allow_claims();
         let transactions = Rc::new(transactions);
         let pool = TargetPool {
             tended: Tended::begin(self, &vpool)?,

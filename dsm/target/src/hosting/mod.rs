@@ -206,7 +206,6 @@ impl<E: Env> Host<E> {
                 return Ok(answer);
             }
             HostOrder::Marked(order) => {
-                self.shared.has_level_2.set(true);
                 let before = self.hosting.in_term(vpool, term);
                 // The leader takes the mark for what the secondaries had that this list drops.
                 let is_repeated = match (&*order, &before) {

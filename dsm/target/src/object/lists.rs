@@ -33,10 +33,6 @@ impl<E: Env> ObjectService<E> {
         body: &[u8],
         responder: Responder<E>,
     ) {
-        // An older engine refuses the flag, too. Clients leave walks in notes once it has been accepted.
-        if request.has(flags::WIDTH) && !self.target.shared.has_level_3() {
-            return responder.fail(Status::INVALID, "a flag that needs the new release on all engines");
-        }
         let mut course = enumerate::Course::default();
         let Ok(answer) =
             handle.container.pool().attempt(|| enumerate::query(&handle.container, request, &mut course))

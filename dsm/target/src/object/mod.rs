@@ -60,7 +60,6 @@ mod width;
 pub use change::Failed;
 use pieces::Window;
 pub(super) use scans::Scans;
-use staging::OLD_STAGING;
 pub(super) use staging::Staging;
 pub(super) use watching::watch_of;
 pub use width::UNSETTLED_WIDTH;
@@ -155,9 +154,6 @@ impl<E: Env> ObjectService<E> {
         let (mut proper, mut ticket) = (body, None);
         let kind = match procedure {
             object_procedure::UPDATE => Procedure::Update,
-            object_procedure::UPDATE_IF_STAGED if self.env.has_defect(OLD_STAGING) => {
-                return responder.fail(Status::NO_SUCH_PROCEDURE, "");
-            }
             object_procedure::STAGE
             | object_procedure::UPDATE_STAGED
             | object_procedure::UPDATE_IF_STAGED => {

@@ -138,10 +138,6 @@ impl<E: Env> ObjectService<E> {
         body: &'a [u8],
         responder: &Responder<E>,
     ) -> Result<(ObjectRequest<'a>, Open), Refusal> {
-        // The next primary might be an older engine, which does not wait for promises to run out.
-        if !self.target.shared.has_level_3() {
-            return Err(Refusal::new(Status::NO_SUCH_PROCEDURE, "this needs the new release on all engines"));
-        }
         check_permitted(handle, responder, Capabilities::READ)?;
         unless_transactional(handle)?;
         Ok(Open::parse(body)?)

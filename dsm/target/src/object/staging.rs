@@ -44,9 +44,6 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Extents that one connection may have staged through one handle.
 const STAGED_MAX: usize = 64;
 
-/// For the simulator: the target is one of release 0.3.0, which does not know `UPDATE_IF_STAGED`.
-pub(super) const OLD_STAGING: Defect = Defect::Named("old-staging");
-
 /// Object, offset and length.
 type Place = (ObjectId, u64, u64);
 
@@ -154,7 +151,7 @@ impl<E: Env> ObjectService<E> {
         let (service, handle, body) = (self.clone(), handle.clone(), body.to_vec());
         self.env.scheduler().spawn(Class::Foreground, "stage an extent", async move {
             match service.pull_and_keep(&handle, &body, ticket, &responder).await {
-                Ok(()) if !service.env.has_defect(OLD_STAGING) => responder.reply(&[STAGED_FOR_HANDLE]),
+                Ok(()) => responder.reply(&[STAGED_FOR_HANDLE]),
                 staged => answer(responder, staged),
             }
         });

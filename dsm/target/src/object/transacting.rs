@@ -44,7 +44,6 @@ impl<E: Env> ObjectService<E> {
             };
             if self.is_free_here(handle, &parts)
                 && self.check_removals(handle, &parts, &responder).is_ok()
-                && self.check_level(&parts).is_ok()
                 && !parts.iter().any(|part| is_long(handle.container.pool(), part))
                 && handle.admits(Change::Transaction(&parts))
                 && let Ok(Ok(sealed)) = handle
@@ -78,14 +77,6 @@ impl<E: Env> ObjectService<E> {
                 || !keys_held(container, part).iter().any(|key| handle.transactions.holds.is_held(key))
         };
         parts.iter().all(|part| part.target == here && free(part))
-    }
-
-    /// Refuses flags as an older engine would, which may have to read them in a share or a stored decision.
-    fn check_level(&self, parts: &[TransactPart<'_>]) -> Result<(), Refusal> {
-        match !parts.iter().any(|part| part.request.has(flags::SOLE)) || self.target.shared.has_level_3() {
-            true => Ok(()),
-            false => Err(Refusal::new(Status::INVALID, "a flag that needs the new release on all engines")),
-        }
     }
 
     /// Refuses a note whose removal names no target of the pool. It would stay for ever, in memory that all users share.
@@ -142,7 +133,6 @@ impl<E: Env> ObjectService<E> {
         };
         let parts = parse_parts(parts)?;
         self.check_removals(handle, &parts, responder)?;
-        self.check_level(&parts)?;
         let _pending =
             self.admit_change(handle, Some(transact.call), Change::Transaction(&parts), responder).await?;
         let here = self.target.siblings.ordinal(handle.pool);

@@ -35,10 +35,8 @@ impl<E: Env> Target<E> {
         Ok(())
     }
 
-    /// Answers with the mark of a vpool. The order also tells that the system has feature level 2.
+    /// Answers with the mark of a vpool.
     pub(super) async fn report_mark(&self, pool: Uuid) -> Result<Answer, Refusal> {
-        self.shared.has_level_2.set(true);
-        self.pools.vpool(pool).iter().for_each(daos_vos::Pool::allow_claims);
         Ok(Answer::Marked(Box::new(Answer::Done), Box::pin(self.mark(pool)).await?))
     }
 }

@@ -406,7 +406,7 @@ impl<E: Env> Aging<E> {
                 continue;
             }
             batch.extend(unless_gone(self.if_changed(&pass, container).await)?.flatten());
-            if batch.len() >= self.shared.batch_max() {
+            if batch.len() >= super::rounds::BATCH_MAX {
                 self.age_all(&pass, std::mem::take(&mut batch)).await?;
             }
         }

@@ -1,6 +1,6 @@
 //! When a vpool looks at its containers, and how it asks the services about those that have changed.
 //!
-//! From feature level 3 on, all vpools of an engine begin their rounds together and ask in batches. The engine then sends one message.
+//! All vpools of an engine begin their rounds together and ask in batches. The engine then sends one message.
 
 use std::time::Duration;
 
@@ -11,20 +11,15 @@ use daos_xstream::{Env, Time, rpc::Status};
 use crate::{misunderstood, shared::Shared};
 
 /// Questions of one vpool that are under way at a time.
-const BATCH_MAX: usize = 256;
+pub(super) const BATCH_MAX: usize = 256;
 
 impl<E: Env> Shared<E> {
     /// When the next round begins, at most `period` after `now`.
     pub(super) fn next_round(&self, now: Time, period: Duration) -> Time {
-        match self.has_level_3() && self.links.borrow().is_some() {
+        match self.links.borrow().is_some() {
             true => Time((now.0 + 1).next_multiple_of(period.as_nanos() as u64)),
             false => now + period,
         }
-    }
-
-    /// How many questions a round collects before it asks.
-    pub(super) fn batch_max(&self) -> usize {
-        if self.has_level_3() { BATCH_MAX } else { 1 }
     }
 
     /// The answer to each question, in their order.
@@ -34,11 +29,7 @@ impl<E: Env> Shared<E> {
         is_urgent: bool,
     ) -> Result<Vec<Result<Advice, Refusal>>, Refusal> {
         let mut answers = Vec::with_capacity(routines.len());
-        while let Some(next) = routines.get(answers.len()) {
-            if !self.has_level_3() {
-                answers.push(self.ask(next.clone().into()).await);
-                continue;
-            }
+        while answers.len() < routines.len() {
             let rest = &routines[answers.len()..];
             let outcomes = match self.ask(Question::Batch { routines: rest.to_vec(), is_urgent }).await? {
                 Advice::Batch(outcomes) if !outcomes.is_empty() => outcomes,

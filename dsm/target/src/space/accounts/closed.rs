@@ -68,7 +68,7 @@ impl<E: Env> Counting<E> {
                 });
                 batch.stores.push(store.clone());
             }
-            if batch.routines.len() >= self.shared.batch_max() {
+            if batch.routines.len() >= crate::space::rounds::BATCH_MAX {
                 self.sweep(batch).await?;
             }
             from = last;
