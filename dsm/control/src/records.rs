@@ -150,7 +150,7 @@ pub struct ContainerSettings {
     pub span: u8,
     /// Bytes of data that it may hold; 0: no limit.
     pub quota: u64,
-    /// `None`: all its objects lie in the pool's usual vpools. It is of a lone engine, or a client of release 0.1.0 has made it.
+    /// `None`: all its objects lie in the pool's usual vpools. It is of a lone engine, or was stored by a client of release 0.1.0.
     pub levels: Option<Levels>,
 }
 
@@ -421,7 +421,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pool_handles_of_release_0_1_0_have_no_groups() {
+    fn pool_handles_stored_by_release_0_1_0_have_no_groups() {
         // User 1000 in group 100, with `rw`.
         let record: PoolHandleRecord = decode_grown(&[0xe8, 0x07, 100, 3]).expect("an old record");
         assert_eq!(record.identity, Identity { uid: 1000, gid: 100 });
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_of_release_0_1_0_have_fixed_tiers() {
+    fn pools_stored_by_release_0_1_0_have_fixed_tiers() {
         let ownership =
             Ownership { owner: Identity { uid: 1, gid: 2 }, acl: daos_dsm::access::Acl::initial() };
         let record: PoolRecord =

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The strictest kind of quota that a container is under. Release 0.2.0 reads the first two as a `bool`.
+/// The strictest kind of quota that a container is under.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuotaKind {
     /// It has none.

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::target::{Order, Question};
 use crate::{access::Revocation, pool_map::TargetId};
 
-/// Procedures of [`module::ENGINE`](super::module::ENGINE).
+/// Procedures of [`module::ENGINE`](super::module::ENGINE). Numbers 3, 9 and 10 are retired.
 pub mod procedure {
     /// The leader of the services tells a target something, or asks it.
     pub const ORDER: u8 = 1;
@@ -17,8 +17,6 @@ pub mod procedure {
     pub const QUESTION: u8 = 2;
     /// An engine is there. Repeated for as long as it is.
     pub const JOIN: u8 = 14;
-    /// The same of release 0.1.0. It is refused.
-    pub const OLD_JOIN: u8 = 3;
     /// A target tells another one something about a transaction of both.
     pub const PEER: u8 = 4;
     /// An engine serves nobody any more, and says so. It names its rank and its life.
@@ -34,18 +32,17 @@ pub mod procedure {
     pub const SEAT: u8 = 33;
     /// [`ENROL`] in a system that has seats. The addresses of the engine's first target follow its storage.
     pub const ENROL_AT: u8 = 34;
-    // 9 and 10 were those of stand-ins.
     /// An engine asks who holds cells. It sends a [`HoldersAsked`](crate::rpc::cells::HoldersAsked).
     pub const HOLDERS: u8 = 11;
     /// The same as [`PEER`] between two primaries. The order follows a [`VpoolName`](crate::rpc::hosting::VpoolName).
     pub const HOSTED_PEER: u8 = 12;
     /// The leader has an engine pass orders on. It sends some [`Relayed`](super::Relayed), and gets an answer or none for each.
     pub const RELAY: u8 = 13;
-    /// The leader asks for an engine's rank, and its clock in milliseconds since 1970. An engine of feature level 1 lacks it.
+    /// The leader asks for an engine's rank, and its clock in milliseconds since 1970.
     pub const WALL_CLOCK: u8 = 15;
-    /// An engine asks which pools are paused. A leader of feature level 1 lacks it.
+    /// An engine asks which pools are paused.
     pub const PAUSED_POOLS: u8 = 44;
-    /// An engine reports [`Weaknesses`](crate::rpc::cells::Weaknesses). A leader of feature level 1 lacks it.
+    /// An engine reports [`Weaknesses`](crate::rpc::cells::Weaknesses).
     pub const WEAKNESSES: u8 = 32;
 }
 

@@ -288,7 +288,7 @@ pub enum EventKind {
     GivenUp,
     /// It and another engine do not reach each other.
     Apart,
-    /// What it has stored is served from a copy. Only engines of release 0.1.0 report this.
+    /// What it has stored is served from a copy. Only stored events of release 0.1.0 have this.
     StoodIn,
     /// An administrator has given up its storage, of which there is a copy.
     Replaced,

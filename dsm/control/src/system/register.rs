@@ -45,7 +45,7 @@ const GIVEN_UP: &[u8] = b"g ";
 const REPLICA: &[u8] = b"r ";
 /// The same of engines that an administrator has excluded.
 const EXCLUDED: &[u8] = b"x ";
-/// The same of the storages of release 0.1.0. Only `pools/migration.rs` reads them.
+/// The same of the storages, as release 0.1.0 has stored them. Only `pools/migration.rs` reads them.
 pub(super) const STORAGES: &[u8] = b"s ";
 /// The same of what an administrator wants of an engine.
 const WISH: &[u8] = b"w ";
@@ -250,7 +250,7 @@ impl<E: Env> Register<E> {
         session.settled().await
     }
 
-    /// Whether a pool has a tombstone. Release 0.2.0 has left none.
+    /// Whether a pool has a tombstone. Release 0.2.0 has stored none.
     pub fn is_buried(&self, pool: Uuid) -> bool {
         let Self::Records(session, _) = self else { return false };
         matches!(session.get(Uuid::nil(), Table::Main, &tombstone(pool)), Ok(Some(_)))
@@ -300,7 +300,7 @@ impl<E: Env> Register<E> {
         session.submit(Uuid::nil(), batch)
     }
 
-    /// The pools that have lost something with the storage that each rank has given up last. Release 0.2.0 has noted none.
+    /// The pools that have lost something with the storage that each rank has given up last. Release 0.2.0 has stored none.
     pub fn losses(&self) -> Result<BTreeMap<u32, BTreeSet<Uuid>>, Refusal> {
         self.by_rank(LOSSES)
     }

@@ -418,11 +418,10 @@ impl<E: Env> Links<E> {
             clock.sleep_until(clock.now() + JOIN_INTERVAL).await;
             keeper.follow_seats();
             let asked = clock.now();
-            // Only the leader answers this, and at once. Release 0.2.0 does not know the question.
+            // Only the leader answers this, and at once.
             let answer =
                 self.engines.ask_leader_hastily::<_, Option<Vec<Uuid>>>(procedure::PAUSED_POOLS, &()).await;
-            let is_answered = answer.err().is_none_or(|refusal| refusal.status == Status::NO_SUCH_PROCEDURE);
-            if is_answered && clock.now().since(asked) <= ROUND_TRIP_MAX {
+            if answer.is_ok() && clock.now().since(asked) <= ROUND_TRIP_MAX {
                 return;
             }
         }
@@ -447,13 +446,7 @@ impl<E: Env> Links<E> {
         self.misfit.borrow().clone().map_or(Ok(()), Err)?;
         match self.system() {
             Some(system) => system.membership.join(present).await,
-            None => self.engines.ask_leader(procedure::JOIN, present).await.map_err(|refusal| {
-                let text = "other engines run release 0.1.0; stop and upgrade all of them";
-                match refusal.status {
-                    Status::NO_SUCH_PROCEDURE => Refusal::new(Status::NOT_PERMITTED, text),
-                    _ => refusal,
-                }
-            }),
+            None => self.engines.ask_leader(procedure::JOIN, present).await,
         }
     }
 
@@ -579,7 +572,6 @@ impl<E: Env> Service<E> for Incoming<E> {
             (procedure::ORDER, "order"),
             (procedure::QUESTION, "question"),
             (procedure::JOIN, "join"),
-            (procedure::OLD_JOIN, "old_join"),
             (procedure::PEER, "peer"),
             (procedure::ENROL, "enrol"),
             (procedure::LEAVE, "leave"),
@@ -660,10 +652,6 @@ impl<E: Env> Links<E> {
                 }
                 Ok(bytes(leader()?.membership.join(&present).await?))
             }
-            procedure::OLD_JOIN => Err(Refusal::new(
-                Status::NOT_PERMITTED,
-                "the system runs a newer release than this engine; upgrade this one, too",
-            )),
             procedure::LEAVE => {
                 let (rank, life) = decode(body)?;
                 leader()?.membership.engine_left(rank, life);

@@ -32,7 +32,7 @@ use super::{
 
 /// The module's number.
 const MODULE: u8 = module::REPLICA;
-// 0 and 1 are those of release 0.1.0, whose replicas must neither vote nor lead beside these.
+// Procedures 0 and 1 are retired.
 /// Here are messages.
 const MESSAGES: u8 = 2;
 /// How far is this replica? The reply is a [`Stage`], and the generation.
@@ -220,13 +220,9 @@ impl<E: Env> Carrier<E> {
                 if !there.is_empty() && there == carrier.addresses_of(own) {
                     return Some(Standing::Absent);
                 }
-                match carrier.ask(replica, STANDING, &[&encode(&(carrier.generation.get(), own))]).await {
-                    Ok(reply) => decode(reply.body()).ok(),
-                    Err(RpcError::Refused { status: Status::NO_SUCH_PROCEDURE, .. }) => {
-                        Some(Standing::Untold)
-                    }
-                    Err(_) => None,
-                }
+                let reply =
+                    carrier.ask(replica, STANDING, &[&encode(&(carrier.generation.get(), own))]).await;
+                decode(reply.ok()?.body()).ok()
             })
         })
     }

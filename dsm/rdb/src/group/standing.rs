@@ -31,7 +31,7 @@ impl Point {
 pub enum Standing {
     /// No replica of the caller's generation runs there.
     Absent,
-    /// Its release lacks the procedure.
+    /// Never sent. It keeps the numbers of the later variants.
     Untold,
     /// It has stopped, because it has committed entries that most others lack.
     Forked,

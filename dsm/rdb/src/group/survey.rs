@@ -177,11 +177,8 @@ impl Survey {
 
     /// Whether an election has to wait for a voter that may be starting, too.
     pub fn waits(&self, now: Time) -> bool {
-        // One that cannot tell is of the last release, and this start is a step of an upgrade.
-        let is_warm = |peer: &Peer| match &peer.answer {
-            Some((_, Standing::Has(summary))) => summary.has_served,
-            answer => matches!(answer, Some((_, Standing::Untold))),
-        };
+        let is_warm =
+            |peer: &Peer| matches!(&peer.answer, Some((_, Standing::Has(summary))) if summary.has_served);
         matches!(self.phase, Phase::Unproven { since } if now < since + COLD_PATIENCE)
             && self.is_blind()
             && self.count(is_warm) == 0

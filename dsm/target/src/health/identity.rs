@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! * A folder is checked before anything is written to it. The first write would resync its replicas from it.
-//! * Heaps of release 0.1.0 have the UUID of their pool. They open at any target of that pool.
+//! * Heaps stored by release 0.1.0 have the UUID of their pool. They open at any target of that pool.
 
 use daos_dsm::pool_map::TargetId;
 use daos_dsm_base::refusal::Refusal;

@@ -100,7 +100,7 @@ impl<E: Env> Inner<E> {
         absences.store().await?;
         // An older list must not overtake a newer one.
         let _alone = session.telling.acquire().await;
-        if session.is_current.get() && session.absences.get() != absences.version() {
+        if session.absences.get() != absences.version() {
             self.until_told().await;
             let (version, list) = absences.snapshot();
             let list = IoBuffer::copy_of(&control::encode(&list));

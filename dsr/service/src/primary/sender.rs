@@ -143,7 +143,6 @@ impl<E: Env> Sender<E> {
     pub fn resume(&self, secondary: Destination, number: u64, resumable: Resumable) {
         let (inner, Resumable { greeting, regions }) = (self.0.clone(), resumable);
         let session = Rc::new(inner.new_session(secondary, number));
-        session.is_current.set(greeting.is_current);
         if let Some(absences) = inner.dirty.absences() {
             absences.forget(|id| greeting.past().is_some_and(|(past, _)| past == id));
         }

@@ -70,8 +70,6 @@ pub struct Session<E: Env> {
     /// What the holder has noted as in doubt, by changes that are not before `since`.
     noted: RefCell<Doubts>,
     since: Cell<u64>,
-    /// See [`Greeting::is_current`].
-    pub is_current: Cell<bool>,
     /// The version of the list of absences that the holder has.
     pub absences: Cell<u64>,
     pub telling: Rc<Semaphore>,
@@ -135,7 +133,6 @@ impl<E: Env> Session<E> {
             changed: Notify::new(),
             noted: RefCell::default(),
             since: Cell::new(0),
-            is_current: Cell::new(false),
             absences: Cell::new(0),
             telling: Semaphore::new(1),
         }
@@ -145,9 +142,7 @@ impl<E: Env> Session<E> {
     pub async fn begin(&self) -> Result<Greeting, RpcError> {
         let body = control::encode(&(self.number, self.holder.life));
         let answer = self.call(self.connect().await?, procedure::BEGIN, FLAG_GREETING, &[&body]).await?;
-        let greeting = Greeting::decode(answer.body());
-        self.is_current.set(greeting.is_current);
-        Ok(greeting)
+        Ok(Greeting::decode(answer.body()))
     }
 
     /// The same without touching the copy. If it has all that was acknowledged, changes of this life of the engine may follow.

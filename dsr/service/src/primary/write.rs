@@ -143,8 +143,7 @@ impl<E: Env> Inner<E> {
             Change::Commit(commit) => {
                 let reached =
                     || commit.files.iter().filter(|part| self.resync.cursor.has_reached(&part.file));
-                if session.is_current.get()
-                    && reached().count() == commit.files.len()
+                if reached().count() == commit.files.len()
                     && let Some((step, bytes)) = commit::as_one_step(&commit, self.endpoint.body_bytes_max())
                 {
                     return vec![(String::new(), step, bytes)];

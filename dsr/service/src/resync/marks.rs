@@ -33,12 +33,7 @@ impl<E: Env> Inner<E> {
     }
 
     fn judge(&self, there: Result<Mark, RpcError>, holds: impl FnOnce(Mark) -> bool) -> bool {
-        match there {
-            _ if self.endpoint.env().has_defect(BELIEVED_REGIONS) => true,
-            Ok(mark) => holds(mark),
-            // An engine of feature level 1 cannot tell.
-            Err(error) => matches!(error, RpcError::Refused { status: Status::NO_SUCH_PROCEDURE, .. }),
-        }
+        self.endpoint.env().has_defect(BELIEVED_REGIONS) || there.is_ok_and(holds)
     }
 
     /// Whether a replica differs from this one, which is not open yet, only in `doubts`.

@@ -40,7 +40,6 @@ pub struct Unfinished {
     pub is_full: bool,
 }
 
-/// Like an undo log, the record is removed by release 0.2.0 before that changes the replica.
 pub fn path(vpool: VpoolName) -> String {
     format!("{}/aside.left", vpool.folder())
 }
@@ -123,11 +122,9 @@ impl<E: Env> Inner<E> {
             }
             _ => Doubts::everything(),
         });
-        if there.is_current {
-            // A catch-up must not become a full comparison when it breaks off.
-            plan.due.set(self.endpoint.env().clock().now() + INTERVAL * u32::from(plan.is_full));
-            plan.first = self.resync.cursor.next_number();
-        }
+        // A catch-up must not become a full comparison when it breaks off.
+        plan.due.set(self.endpoint.env().clock().now() + INTERVAL * u32::from(plan.is_full));
+        plan.first = self.resync.cursor.next_number();
         if let Some(unfinished) = &there.unfinished {
             (plan.unproven, plan.is_full) =
                 (unfinished.unproven.0.clone(), plan.is_full || unfinished.is_full);

@@ -192,12 +192,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// Answers a call that begins or resumes a session.
-    async fn greet(
-        &self,
-        vpool: VpoolName,
-        (procedure, flags): (u8, u16),
-        body: &[u8],
-    ) -> Result<Vec<u8>, Refused> {
+    async fn greet(&self, vpool: VpoolName, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refused> {
         let malformed = || (Status::INVALID, "this begins no session".to_owned());
         let (number, life, purpose): (u64, Uuid, _) = match procedure {
             procedure::BEGIN => control::decode(body).map(|(number, life)| (number, life, Purpose::Resync)),
@@ -212,7 +207,7 @@ impl<E: Env> Inner<E> {
             }
             host.vacate(vpool, number).await.map_err(|refusal| (refusal.status, refusal.message))?;
         }
-        self.begin(vpool, number, purpose).await.map(|greeting| greeting.encode(flags, self.answer_bytes_max))
+        self.begin(vpool, number, purpose).await.map(|greeting| greeting.encode(self.answer_bytes_max))
     }
 
     /// Takes changes from this session on. Returns when nothing of an earlier one is written any more, and what the copy was until then.
@@ -415,9 +410,7 @@ impl<E: Env> Service<E> for Holder<E> {
         let vpool = VpoolName { pool: request.handle(), ordinal: request.target() };
         self.0.env.scheduler().spawn(Class::Foreground, "copy", async move {
             let done = match procedure {
-                procedure::BEGIN | procedure::RESUME => {
-                    Box::pin(holder.greet(vpool, (procedure, flags), &body)).await
-                }
+                procedure::BEGIN | procedure::RESUME => Box::pin(holder.greet(vpool, procedure, &body)).await,
                 procedure::CHANGE => {
                     holder.change(vpool, flags, &body, &responder).await.map(|said| vec![said.into()])
                 }

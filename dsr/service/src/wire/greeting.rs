@@ -11,9 +11,9 @@ use crate::{
     resync::progress::Unfinished,
 };
 
-/// Set by a sender that takes a [`Greeting`]. A holder of release 0.2.0 ignores it, and answers with an optional stamp.
+/// Set in each call that is answered with a [`Greeting`].
 pub const FLAG_GREETING: u16 = 2;
-/// The first byte of a greeting. That of an option is 0 or 1.
+/// The first byte of a greeting.
 const TAG: u8 = 2;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -23,9 +23,6 @@ pub struct Greeting {
     pub in_sync: Vec<u64>,
     /// Of a replica without a stamp.
     pub unfinished: Option<Unfinished>,
-    /// The holder knows the steps from [`Step::Commit`](super::Step::Commit) on.
-    #[serde(skip)]
-    pub is_current: bool,
 }
 
 impl Greeting {
@@ -44,21 +41,16 @@ impl Greeting {
         self.stamp.as_ref().map(|(id, doubts)| (*id, &doubts.0)).or(unfinished)
     }
 
-    /// The answer to a call with these flags. Dirty regions get coarser until it fits.
-    pub fn encode(mut self, flags: u16, bytes_max: usize) -> Vec<u8> {
-        let is_wanted = flags & FLAG_GREETING != 0;
+    /// The answer to a call. Dirty regions get coarser until it fits.
+    pub fn encode(mut self, bytes_max: usize) -> Vec<u8> {
         loop {
-            let answer =
-                if is_wanted { control::encode(&(TAG, &self)) } else { control::encode(&self.stamp()) };
+            let answer = control::encode(&(TAG, &self));
             if answer.len() <= bytes_max {
                 return answer;
             }
             let unfinished = self.unfinished.iter_mut().flat_map(|it| [&mut it.left, &mut it.unproven]);
             let all = unfinished.chain(self.stamp.iter_mut().map(|(_, doubts)| doubts));
-            if !all
-                .max_by_key(|doubts| doubts.0.run_count())
-                .is_some_and(|doubts| is_wanted && doubts.0.coarsen())
-            {
+            if !all.max_by_key(|doubts| doubts.0.run_count()).is_some_and(|doubts| doubts.0.coarsen()) {
                 self = Self::default();
             }
         }
@@ -67,10 +59,8 @@ impl Greeting {
     /// An answer that cannot be read says nothing of the replica.
     pub fn decode(answer: &[u8]) -> Self {
         match answer {
-            [TAG, greeting @ ..] => {
-                Self { is_current: true, ..control::decode(greeting).unwrap_or_default() }
-            }
-            stamp => Self::new(control::decode::<Option<Stamp>>(stamp).ok().flatten().as_ref()),
+            [TAG, greeting @ ..] => control::decode(greeting).unwrap_or_default(),
+            _ => Self::default(),
         }
     }
 }

@@ -37,20 +37,8 @@ impl<E: Env> Nodes<E> {
         match first.ask(Order::Node { request, peer }).await.map(|mut answers| answers.pop()) {
             Ok(Some(Answer::Node(reply))) => Ok(reply),
             Ok(_) => Err(Refusal::new(Status::INTERNAL, format!("engine {rank} has answered another order"))),
-            // The engine could not decode the order, and has done nothing.
-            Err(refusal) if refusal.status == Status::INVALID && self.may_not_know(rank, request) => {
-                let text = format!("engine {rank} is too old to answer about its hardware; upgrade it");
-                Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text))
-            }
             Err(refusal) => Err(refusal),
         }
-    }
-
-    /// Whether an engine may be too old to decode a request. Those of release 0.2.0 know these three.
-    fn may_not_know(&self, rank: u32, request: NodeRequest) -> bool {
-        use NodeRequest::{AddDrives, Drives, TestLink};
-        !matches!(request, Drives { .. } | AddDrives { .. } | TestLink { .. })
-            && self.roster.engines.borrow().get(&rank).is_some_and(|member| member.join.feature_level < 2)
     }
 
     /// The address that engine `from` calls to test its link to engine `to`.

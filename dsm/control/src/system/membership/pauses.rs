@@ -30,10 +30,7 @@ pub async fn ask_for_paused_pools<E: Env>(env: &E) -> Result<Option<BTreeSet<Uui
     if let Some(system) = links.system() {
         return system.roster.paused_pools();
     }
-    match links.engines().ask_leader_hastily(procedure::PAUSED_POOLS, &()).await {
-        Err(refusal) if refusal.status == Status::NO_SUCH_PROCEDURE => Ok(None),
-        list => list,
-    }
+    links.engines().ask_leader_hastily(procedure::PAUSED_POOLS, &()).await
 }
 
 impl<E: Env> Roster<E> {

@@ -172,7 +172,7 @@ impl<E: Env> Views<E> {
         let (presence, members, now) =
             (self.hosts.presence(rank, delay)?, self.roster.engines.borrow(), self.service.env.clock().now());
         let member = members.get(&rank);
-        // Of an engine that has been away since release 0.1.0 nothing is recorded. It counts as the smallest one that runs.
+        // Of an engine that has been away since release 0.1.0 nothing is stored. It counts as the smallest one that runs.
         let smallest = || members.values().map(|member| member.join.bytes).min();
         let offer = match member {
             Some(member) => Some(member.join.bytes),

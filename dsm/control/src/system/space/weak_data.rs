@@ -25,10 +25,7 @@ pub async fn report_weaknesses<E: Env>(env: &E, report: Weaknesses) -> Result<()
     if let Some(system) = links.system() {
         return system.weak_data.note(report);
     }
-    match links.engines().ask_leader_hastily(procedure::WEAKNESSES, &report).await {
-        Err(refusal) if refusal.status == Status::NO_SUCH_PROCEDURE => Ok(()),
-        told => told,
-    }
+    links.engines().ask_leader_hastily(procedure::WEAKNESSES, &report).await
 }
 
 /// The last report of each engine. A new leader hears them again.

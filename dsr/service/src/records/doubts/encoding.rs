@@ -1,4 +1,4 @@
-//! [`Doubts`] in stamps and messages: piece by piece, as release 0.2.0 reads them, or as runs.
+//! [`Doubts`] in stamps and messages: piece by piece, as stamps are stored, or as runs.
 
 use std::collections::BTreeMap;
 

@@ -13,7 +13,6 @@ use crate::{
 };
 
 const KEY: &[u8] = b"clock";
-/// Release 0.2.0 refuses unknown names at the top of its folder.
 pub const FILE: &str = "system/clock";
 /// The file has two copies. They are written in turn, so a crash tears one at most.
 const COPIES: [u64; 2] = [0, BLOCK_BYTES as u64];
