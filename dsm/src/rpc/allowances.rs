@@ -9,7 +9,7 @@ pub enum QuotaKind {
     None,
     /// Only that of its properties.
     Own,
-    /// One that an administrator has set. From feature level 2 on.
+    /// One that an administrator has set.
     Hard,
 }
 

@@ -1,6 +1,6 @@
 //! Credits: room in a pool, and under its quotas, that is kept for the changes which a client has gathered.
 //!
-//! From feature level 3 on. `docs/dev/decisions/credits.md` describes the protocol.
+//! `docs/dev/decisions/credits.md` describes the protocol.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Container handles by the rules of DAOS's `daos_cont_open`, and what it tells of a container. Both need feature level 2.
+//! Container handles by the rules of DAOS's `daos_cont_open`, and what it tells of a container.
 
 use daos_types::Epoch;
 use serde::{Deserialize, Serialize};

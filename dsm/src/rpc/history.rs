@@ -113,7 +113,7 @@ pub struct CopyState {
 /// Ends a [`CopyState::kept`] that has an appendix. The byte before it is the length of that.
 const APPENDIX: &[u8] = b"\xffappendix\xff";
 
-/// A [`CopyState::kept`] with up to 255 further bytes. Clients of feature level 1 would refuse those, and do not get them.
+/// A [`CopyState::kept`] with up to 255 further bytes.
 pub fn with_appendix(kept: &[u8], appendix: &[u8]) -> Vec<u8> {
     [kept, appendix, &[u8::try_from(appendix.len()).expect("an appendix is short")], APPENDIX].concat()
 }

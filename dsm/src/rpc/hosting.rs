@@ -81,7 +81,7 @@ pub enum HostOrder {
     WithPolicy(Box<HostOrder>, ResyncPolicy),
 }
 
-/// What a primary has to know for its resyncs. It takes feature level 2.
+/// What a primary has to know for its resyncs.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ResyncPolicy {
     /// See [`Mirroring::revision`].

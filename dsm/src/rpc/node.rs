@@ -44,11 +44,11 @@ pub enum NodeRequest {
         /// Rank of the other engine. With the engine's own rank the test runs between two of its targets.
         to: u32,
     },
-    /// Report on itself. An engine of feature level 1 lacks it.
+    /// Report on itself.
     Vitals,
-    /// Tell the bytes that the drives offer to pools. From feature level 2 on.
+    /// Tell the bytes that the drives offer to pools.
     Offer,
-    /// Have drives grow or leave. From feature level 2 on.
+    /// Have drives grow or leave.
     Reshape(Reshape),
 }
 

@@ -99,7 +99,7 @@ pub mod flags {
     pub const REPLACES: u16 = 1024;
     /// All of those above.
     pub const ALL: u16 = 2047;
-    /// A change that its client had gathered: it may draw on the handle's [credit](crate::rpc::credits). From feature level 3 on.
+    /// A change that its client had gathered: it may draw on the handle's [credit](crate::rpc::credits).
     pub const GATHERED: u16 = 2048;
     /// Update of a document: the vpool notices from now on whether anybody reads the dkey. Only a transaction within one vpool does that.
     /// Of an array, with the condition `Unused`: it notices whether a use begins, for the user that the condition excepts.
@@ -109,9 +109,9 @@ pub mod flags {
     pub const UNREAD: u16 = 8192;
     /// Update: the use that its condition `Unused` excepts ends with the change. Only a transaction within one vpool does that.
     pub const ENDS_USE: u16 = 16384;
-    /// The flags by which a sole writer of a file knows its size. Only parts of a transaction have them, from feature level 3 on.
+    /// The flags by which a sole writer of a file knows its size. Only parts of a transaction have them.
     pub const SOLE: u16 = ARMS | UNREAD | ENDS_USE;
-    /// Query: also tell the [width](super::QueryReply::width) of the array. From feature level 3 on.
+    /// Query: also tell the [width](super::QueryReply::width) of the array.
     pub const WIDTH: u16 = 1 << 15;
 }
 

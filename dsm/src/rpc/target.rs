@@ -340,18 +340,18 @@ pub enum Order {
         /// The pool.
         pool: Uuid,
     },
-    /// About the files of the whole engine. From feature level 2 on.
+    /// About the files of the whole engine.
     Inventory(InventoryOrder),
-    /// [`Order::ContainerSpace`] after a new count of the history. From feature level 2 on.
+    /// [`Order::ContainerSpace`] after a new count of the history.
     Recount {
         /// The pool.
         pool: Uuid,
         /// The container.
         container: Uuid,
     },
-    /// Whether the engine's disk takes writes. For its first xstream, from feature level 2 on.
+    /// Whether the engine's disk takes writes. For its first xstream.
     Disk,
-    /// Tell what some containers count for in hard quotas. The answer is [`Answer::Weights`]. From feature level 2 on.
+    /// Tell what some containers count for in hard quotas. The answer is [`Answer::Weights`].
     Weigh {
         /// The pool.
         pool: Uuid,
@@ -360,7 +360,7 @@ pub enum Order {
         /// Also give up their allowances, and ask before any further change.
         recall: bool,
     },
-    /// [`Order::Allow`] under a hard quota. From feature level 2 on.
+    /// [`Order::Allow`] under a hard quota.
     Lend {
         /// The pool.
         pool: Uuid,
@@ -371,17 +371,16 @@ pub enum Order {
         /// One target gets more: its place in the pool map, and how much more.
         favoured: (u32, u64),
     },
-    /// Tell the busiest users and containers, with [`Answer::Top`]. From feature level 2 on.
+    /// Tell the busiest users and containers, with [`Answer::Top`].
     Top,
     /// Keep at least half of the present room free for credits, also after a restart. The answer is [`Answer::Margin`].
-    /// From feature level 3 on.
     KeepMargin {
         /// The pool.
         pool: Uuid,
     },
-    /// Know the feature level at which the system works; 0 if it is below 3. This order never leaves its engine.
+    /// Know the feature level at which the system works. This order never leaves its engine.
     FeatureLevel(u32),
-    /// [`Order::HandleRevoke`], which also tells which earlier closes are complete. From feature level 3 on.
+    /// [`Order::HandleRevoke`], which also tells which earlier closes are complete.
     HandleClose {
         /// The handle.
         handle: Uuid,
@@ -389,9 +388,9 @@ pub enum Order {
         close: CloseNumber,
     },
     /// Tell the revoked handles whose closes are not known to be complete. The answer is [`Answer::Revoked`] or
-    /// [`Answer::TooMany`]. From feature level 3 on.
+    /// [`Answer::TooMany`].
     UnfinishedCloses,
-    /// From the vpool that removes an array to that of its first shard: tell [`Answer::Width`]. From feature level 3 on.
+    /// From the vpool that removes an array to that of its first shard: tell [`Answer::Width`].
     Width {
         /// The pool.
         pool: Uuid,

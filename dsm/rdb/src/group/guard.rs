@@ -6,7 +6,7 @@
 //! * No message that contradicts a committed entry reaches Raft.
 //! * Messages wait until the [survey](super::survey) allows them. To Raft that is a slow network.
 //!
-//! The guards of two replicas talk in fields that Raft leaves empty, and that older releases ignore: see [`Guard::annotate`].
+//! The guards of two replicas talk in fields that Raft leaves empty: see [`Guard::annotate`].
 
 use std::{collections::VecDeque, rc::Rc, time::Duration};
 

@@ -73,7 +73,7 @@ pub enum Question {
         /// The container handle.
         handle: Uuid,
     },
-    /// Keep a [`Notice`](crate::rpc::notices::Notice) about this engine. A leader of feature level 1 refuses it.
+    /// Keep a [`Notice`](crate::rpc::notices::Notice) about this engine.
     Notice {
         /// Its kind.
         kind: String,
@@ -109,14 +109,14 @@ pub enum Question {
         /// It has found no other room, so a credit whose holder still gathers is recalled.
         insists: bool,
     },
-    /// [`Question::Handle`] with the asker's name, so that only askers have to hear of the close. From feature level 3 on.
+    /// [`Question::Handle`] with the asker's name, so that only askers have to hear of the close.
     HandleFor {
         /// The handle.
         handle: Uuid,
         /// The vpool that will keep it, as the pool map names it.
         vpool: TargetId,
     },
-    /// Many questions that vpools ask in their rounds. The answer is [`Advice::Batch`]. From feature level 3 on.
+    /// Many questions that vpools ask in their rounds. The answer is [`Advice::Batch`].
     Batch {
         /// The questions.
         routines: Vec<Routine>,

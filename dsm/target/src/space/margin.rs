@@ -5,7 +5,7 @@
 //! * A change is admitted only if the margin is still free after it and all other admitted ones, or if it draws on a credit.
 //! * A margin is on media before the leader hears of it. So the next primary keeps it, too.
 //! * Only the leader's advice lowers it. That is not stored: the next primary asks again.
-//! * A vpool without a margin asks nothing, so a system below feature level 3 sees no new message.
+//! * A vpool without a margin asks nothing.
 
 use std::{
     cell::{Cell, RefCell},

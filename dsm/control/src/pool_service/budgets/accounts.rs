@@ -5,7 +5,7 @@
 //! # Invariants
 //!
 //! * The shares of an account add up to the weight of its records. A user's total is the [cost] of that user's shares.
-//! * From feature level 3 on, a batch stores the shares of guests that it changes, and a payer who is not the owner.
+//! * A batch stores the shares of guests that it changes, and a payer who is not the owner.
 //! * The payer's share is not stored: it is the rest. So an owner's own changes write no further record.
 
 use std::{collections::BTreeMap, iter::once};

@@ -96,7 +96,7 @@ pub struct Charge {
     is_free_to_grow: bool,
     /// The payer of the account before the batch, and after it.
     payers: (u32, u32),
-    /// The same of its owner. `None` below feature level 3, where no share is stored.
+    /// The same of its owner.
     owners: (u32, u32),
 }
 

@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //!
-//! * The mark is stored in the batch of its command, from feature level 3 on.
+//! * The mark is stored in the batch of its command.
 //! * It ends only when somebody who is no stranger names the owner.
 
 use daos_dsm_base::refusal::Refusal;

@@ -4,7 +4,7 @@
 //!
 //! | State | Who may have the handle | Entered by |
 //! |---|---|---|
-//! | narrow | the vpools that have asked | the open, from feature level 3 on |
+//! | narrow | the vpools that have asked | the open |
 //! | spreading | any vpool; orders install it on all | one asker too many |
 //! | wide | any vpool | the end of the spreading, a question without a name, any other open, or a new leader |
 //!
@@ -86,7 +86,7 @@ impl Askers {
 }
 
 impl<E: Env> Handles<E> {
-    /// What a vpool has to know of a handle. Below feature level 3 the `asker` has no name.
+    /// What a vpool has to know of a handle. An engine of release 0.4.0 names no `asker` before its first lease.
     ///
     /// Nothing is written through a handle, or at an epoch that it holds, before that is settled. Else a crash could leave writes
     /// that belong to nobody.
