@@ -192,13 +192,21 @@ impl Ownership {
 }
 
 impl Acl {
-    /// The list of a new pool or container: everything for the owner, reading and writing for the owner's group.
-    pub fn initial() -> Self {
-        let group = Capabilities::READ.with(Capabilities::WRITE).with(Capabilities::GET_PROPERTIES);
-        Self(vec![
-            Entry { principal: Principal::Owner, capabilities: Capabilities::ALL },
-            Entry { principal: Principal::OwnerGroup, capabilities: group },
-        ])
+    /// The list of a new container: everything for the owner, and nothing for others.
+    pub fn private() -> Self {
+        Self(vec![Entry { principal: Principal::Owner, capabilities: Capabilities::ALL }])
+    }
+
+    /// The list of a new pool: the owner's group may also connect, and make containers of its own.
+    pub fn of_new_pool() -> Self {
+        Self::with_group(Capabilities::READ.with(Capabilities::CREATE_CONTAINER))
+    }
+
+    /// Everything for the owner, and `capabilities` for the owner's group.
+    pub fn with_group(capabilities: Capabilities) -> Self {
+        Self(
+            [Self::private().entries(), &[Entry { principal: Principal::OwnerGroup, capabilities }]].concat(),
+        )
     }
 
     /// The entries.

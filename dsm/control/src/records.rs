@@ -27,6 +27,7 @@
 //!             j CONTAINER                the user who pays for it, if that is not its owner; from feature level 3 on
 //!             n CONTAINER USER           that user and the bytes that she has added as a guest, in the same. Nil: the pool's attributes
 //!             u CONTAINER                the stranger who has chosen its owner or label, in the same
+//!             list                       (empty): the pool's list is not one that earlier releases gave by default; from feature level 4 on
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
 //! ```
@@ -58,6 +59,9 @@ pub const MAP: &[u8] = b"map";
 
 /// Key of the number that is mixed into the identities of snapshots.
 pub const PAST: &[u8] = b"past";
+
+/// Key of the mark that the pool's access list needs no migration.
+pub const LIST_MIGRATED: &[u8] = b"list";
 
 /// Key of the [`TableRecord`].
 pub const TABLE: &[u8] = b"table";
@@ -432,7 +436,7 @@ mod tests {
     #[test]
     fn pools_stored_by_release_0_1_0_have_fixed_tiers() {
         let ownership =
-            Ownership { owner: Identity { uid: 1, gid: 2 }, acl: daos_dsm::access::Acl::initial() };
+            Ownership { owner: Identity { uid: 1, gid: 2 }, acl: daos_dsm::access::Acl::private() };
         let record: PoolRecord =
             decode_grown(&encode(&(None::<Label>, ownership, 1u64 << 30))).expect("an old record");
         assert_eq!((record.bytes, record.is_one_space), (1 << 30, false));

@@ -147,7 +147,7 @@ pub struct PoolCreate {
     pub identity: Identity,
     /// Whom it shall belong to.
     pub owner: Option<Identity>,
-    /// Who may do what; `None` for [`Acl::initial`].
+    /// Who may do what; `None` for [`Acl::of_new_pool`].
     pub acl: Option<Acl>,
     /// Bytes of all targets together.
     pub bytes: u64,
@@ -468,7 +468,7 @@ pub struct ContainerCreate {
     pub label: Option<Label>,
     /// What it is for.
     pub properties: ContainerProperties,
-    /// Who may do what; `None` for [`Acl::initial`].
+    /// Who may do what; `None` for [`Acl::private`].
     pub acl: Option<Acl>,
     /// See [`AttributesSet`].
     pub request: u64,

@@ -115,6 +115,9 @@ impl<E: Env> System<E> {
         let rdb = self.register.open(uuid).await?;
         let pool = PoolState::load(uuid, rdb, reach.clone(), self.service.env.clock().now()).await?;
         self.store_addresses(&pool)?;
+        if let Err(refusal) = self.service.properties.migrate_list(&pool) {
+            tracing::warn!(pool = %uuid, error = refusal.message, "the pool's access list is migrated at the next start");
+        }
         pool.rdb.settled().await?;
         self.service.tell_size(&pool, &reach.own()).await?;
         self.maps.tell_map_version(&pool).await?;

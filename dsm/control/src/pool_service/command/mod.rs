@@ -91,6 +91,8 @@ pub enum Command {
     Acl { asking: Uuid, acl: Acl },
     /// Whoever has this container handle replaces the container's access control list.
     ContainerAcl { asking: Uuid, acl: Acl },
+    /// Replaces the pool's list if it is the default that releases up to 0.4.0 have stored, and notes that this was checked.
+    MigrateList,
     /// A pool handle is open.
     Connect { handle: Uuid, record: PoolHandleRecord },
     /// A pool handle is closed.
@@ -182,6 +184,7 @@ impl<E: Env> PoolState<E> {
             Command::Lose { rank } => self.lose(tables, rank)?,
             Command::Acl { asking, ref acl } => self.set_pool_acl(tables, asking, acl)?,
             Command::ContainerAcl { asking, ref acl } => self.set_container_acl(tables, asking, acl)?,
+            Command::MigrateList => self.migrate_list(tables)?,
             Command::Connect { handle, ref record } => self.connect(tables, handle, record, limits)?,
             Command::Disconnect { handle } => removal = Some(self.disconnect(tables, handle)?),
             Command::Create { container, ref record, settings } => {

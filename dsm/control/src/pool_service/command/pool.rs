@@ -136,6 +136,22 @@ impl<E: Env> PoolState<E> {
         Ok(())
     }
 
+    pub(super) fn migrate_list(&self, tables: &mut Tables) -> Result<(), Refusal> {
+        // With `w`, each member of the group could destroy every container.
+        let former = Capabilities::READ.with(Capabilities::WRITE).with(Capabilities::GET_PROPERTIES);
+        let mut record = tables.record.clone();
+        if record.ownership.acl == Acl::with_group(former) {
+            tracing::info!(pool = %self.uuid, "the pool's group may no longer destroy the containers of others");
+            record.ownership.acl = Acl::of_new_pool();
+        }
+        self.store(|batch| {
+            batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
+            batch.put(Table::Main, records::LIST_MIGRATED.to_vec(), Vec::new());
+        })?;
+        tables.record = record;
+        Ok(())
+    }
+
     /// What to write so that the pool has this map.
     pub(in crate::pool_service) fn changed_parts(
         &self,

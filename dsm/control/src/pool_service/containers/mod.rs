@@ -82,7 +82,7 @@ impl<E: Env> Containers<E> {
         pool.tables.borrow().unless_read_only()?;
         let levels = self.levels_of_new(ask, &pool, request.properties.rd_fac)?;
         let owner = pool.tables.borrow().pool_handle(ask.handle, Capabilities::CREATE_CONTAINER)?.identity;
-        let acl = request.acl.unwrap_or_else(Acl::initial);
+        let acl = request.acl.unwrap_or_else(Acl::private);
         let span = pool.tables.borrow().map.widest_span();
         let span = if ask.procedure == container::CREATE_COPY { span | CONFINED } else { span };
         let (properties, settings) =

@@ -2,7 +2,7 @@
 
 use daos_dsm::{
     access::{Capabilities, Entry, Ownership, Principal, Resource},
-    rpc::{notices::Finding, quotas::QuotaSubject},
+    rpc::notices::Finding,
 };
 use daos_xstream::Env;
 
@@ -10,21 +10,16 @@ use super::Pools;
 
 impl<E: Env> Pools<E> {
     /// Warns of pools in which a group may destroy the containers of other users.
-    /// Every new pool lets its own group do that, so that entry counts only once a user other than the pool's owner has a container.
     pub fn access_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for pool in self.served.borrow().values() {
             let (tables, name) = (pool.tables.borrow(), pool.name());
             let Ownership { owner, acl } = &tables.record.ownership;
-            let is_shared = tables
-                .ledger
-                .owners()
-                .any(|subject| matches!(subject, QuotaSubject::User(uid) if uid != owner.uid));
             for entry in acl.entries() {
                 let granted = Resource::Pool.implied_by(entry.capabilities);
                 let who = match entry.principal {
                     _ if !granted.permits(Capabilities::DELETE_CONTAINER) => continue,
-                    Principal::OwnerGroup if is_shared => format!("group {}", owner.gid),
+                    Principal::OwnerGroup => format!("group {}", owner.gid),
                     Principal::Group(gid) => format!("group {gid}"),
                     Principal::Everyone => "everyone".to_owned(),
                     _ => continue,

@@ -8,10 +8,14 @@ use daos_dsm::{
     },
 };
 use daos_dsm_base::refusal::Refusal;
+use daos_dsm_rdb::Table;
 use daos_xstream::Env;
 
 use super::Properties;
-use crate::pool_service::{Ask, command::Command};
+use crate::{
+    pool_service::{Ask, command::Command, state::PoolState},
+    records,
+};
 
 impl<E: Env> Properties<E> {
     /// The owner and the access list of a pool.
@@ -25,6 +29,14 @@ impl<E: Env> Properties<E> {
         };
         pool.rdb.settled().await?;
         Ok(ownership)
+    }
+
+    /// Gives a stored pool the present default list if it still has the former one. That happens once, and closes no handle.
+    pub fn migrate_list(&self, pool: &PoolState<E>) -> Result<(), Refusal> {
+        if pool.rdb.get(Table::Main, records::LIST_MIGRATED)?.is_none() {
+            self.commands.apply(pool, &Command::MigrateList)?;
+        }
+        Ok(())
     }
 
     /// Replaces the access list of a pool.

@@ -77,7 +77,7 @@ fn identity() -> Identity {
 
 /// A new pool in the store of a session.
 fn make(env: &SimEnv, session: Session<SimEnv>) -> Rc<PoolState<SimEnv>> {
-    let ownership = Ownership { owner: identity(), acl: Acl::initial() };
+    let ownership = Ownership { owner: identity(), acl: Acl::private() };
     let record = PoolRecord { label: None, ownership, bytes: 1, is_one_space: true };
     let target = daos_dsm::pool_map::NewTarget {
         id: daos_dsm::pool_map::TargetId { rank: 0, index: 0 },
@@ -97,7 +97,7 @@ fn commands(number: u128) -> Vec<Command> {
     let [pool_handle, container, handle] = [1000, 2000, 3000].map(|kind| Uuid::from_u128(kind + number));
     let record = ContainerRecord {
         label: format!("c{number}").parse().ok(),
-        ownership: Ownership { owner: identity(), acl: Acl::initial() },
+        ownership: Ownership { owner: identity(), acl: Acl::private() },
         properties: StoredProperties::default(),
     };
     let settings = ContainerSettings {

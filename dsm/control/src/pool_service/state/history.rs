@@ -142,7 +142,7 @@ mod tests {
 
     fn container(kind: ContainerKind, history: History) -> ContainerState {
         let owner = Identity { uid: 1, gid: 1 };
-        let ownership = Ownership { owner, acl: Acl::initial() };
+        let ownership = Ownership { owner, acl: Acl::private() };
         let record = ContainerRecord { label: None, ownership, properties: Default::default() };
         ContainerState::new(
             record,

@@ -56,7 +56,7 @@ async fn vpool_of(env: &SimEnv, containers: u64) -> Pool<SimEnv> {
     let vpool = Pool::create(env, "pool", options).await.expect("a vpool");
     let rdb = Rdb::create(&vpool).expect("a store");
     let owner = Identity { uid: 1, gid: 1 };
-    let ownership = daos_dsm::access::Ownership { owner, acl: daos_dsm::access::Acl::initial() };
+    let ownership = daos_dsm::access::Ownership { owner, acl: daos_dsm::access::Acl::private() };
     let target = NewTarget {
         id: TargetId { rank: 0, index: 0 },
         fault_domain: "node0".to_owned(),

@@ -184,7 +184,7 @@ impl<E: Env> Provisioner<E> {
     ) -> Result<Rc<PoolState<E>>, Refusal> {
         let uuid = request.uuid;
         let owner = request.owner.unwrap_or(asking);
-        let acl = request.acl.clone().unwrap_or_else(Acl::initial);
+        let acl = request.acl.clone().unwrap_or_else(Acl::of_new_pool);
         let record = PoolRecord {
             label: request.label.clone(),
             ownership: Ownership { owner, acl },
@@ -194,6 +194,9 @@ impl<E: Env> Provisioner<E> {
         let rdb = self.register.create(uuid).await?;
         let mut batch = Batch::default();
         batch.put(Table::Main, records::POOL.to_vec(), records::encode(&record));
+        if self.service.leadership.has_feature_level(4)? {
+            batch.put(Table::Main, records::LIST_MIGRATED.to_vec(), Vec::new());
+        }
         for part in map_records::put(map, None) {
             rdb.submit(part)?;
         }
@@ -358,7 +361,7 @@ impl<E: Env> Provisioner<E> {
 
     /// Removes pools that are not complete, announces the others, and upgrades those on drives, until this engine has the services no more.
     pub async fn remove_what_is_left(&self) {
-        let mut upgrades_due = Time::default();
+        let (mut upgrades_due, mut are_lists_migrated) = (Time::default(), false);
         while let Some(session) =
             self.service.leadership.session.as_ref().filter(|session| !session.is_over())
         {
@@ -375,6 +378,12 @@ impl<E: Env> Provisioner<E> {
                 self.service.pools.busy.borrow_mut().remove(&pool);
             }
             self.orphans.announce_again().await;
+            if !are_lists_migrated && self.service.leadership.has_feature_level(4) == Ok(true) {
+                let pools = self.service.pools.served();
+                let failures =
+                    pools.values().filter_map(|pool| self.service.properties.migrate_list(pool).err());
+                are_lists_migrated = failures.count() == 0;
+            }
             self.upgrade_pools_on_drives(&mut upgrades_due).await;
             self.remove_leftovers().await;
             let clock = self.service.env.clock();
