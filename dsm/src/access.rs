@@ -8,6 +8,7 @@
 //! * One exception: a user who matches through supplementary groups only also keeps what everyone has. Stored lists
 //!   rely on that.
 //! * A handle never carries a capability that the list did not grant when it was opened, or that was not asked for.
+//!   It loses what the list takes away later.
 
 use std::{fmt, str::FromStr};
 

@@ -26,3 +26,5 @@ pub const EVICTED_ISLAND: Defect = Defect::Named("evicted-island");
 pub const STALE_ADVICE: Defect = Defect::Named("stale-advice");
 /// Each vpool sends its own batches.
 pub const UNGATHERED_QUESTIONS: Defect = Defect::Named("ungathered-questions");
+/// A handle stays open although its user was taken off an access list.
+pub const KEPT_ACCESS: Defect = Defect::Named("kept-access");

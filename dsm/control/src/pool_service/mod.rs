@@ -100,7 +100,7 @@ pub(crate) struct PoolService<E: Env> {
     pub time: Rc<TimeOfDay<E>>,
     pub pools: Rc<Pools<E>>,
     pub admission: Rc<Admission<E>>,
-    recalls: Rc<Recalls<E>>,
+    pub recalls: Rc<Recalls<E>>,
     pub surveyor: Rc<Surveyor<E>>,
     pub handles: Rc<Handles<E>>,
     pub epochs: Rc<Epochs<E>>,
@@ -123,12 +123,12 @@ impl<E: Env> PoolService<E> {
         let budgets = Budgets::new(env, &leadership, &pools, &recalls);
         let commands = Commands::new(env, &leadership, &time, &budgets);
         let surveyor = Surveyor::new(env, &leadership, &pools, &admission);
-        let handles = Handles::new(env, &leadership, &time, &pools, &admission, &commands);
+        let handles = Handles::new(env, &leadership, &time, &pools, &admission, &recalls, &commands);
         let epochs = Epochs::new(env, &leadership, &time, &pools, &admission, &commands, &handles);
         let quotas = Quotas::new(env, &leadership, &pools, &admission, &recalls, &budgets, &commands);
         let credits = Credits::new(env, &leadership, &pools, &recalls, &commands, &handles, &quotas);
         let containers = Containers::new(env, &leadership, &time, &pools, &commands, &handles);
-        let properties = Properties::new(&time, &pools, &admission, &recalls, &commands, &quotas);
+        let properties = Properties::new(&time, &pools, &admission, &recalls, &commands, &handles, &quotas);
         let queries = Queries::new(&pools, &surveyor, &handles);
         let s3 = S3Access::new(env, &leadership, &pools, &admission, &commands);
         Rc::new(Self {

@@ -121,8 +121,11 @@ impl<E: Env> PoolState<E> {
     ) -> Result<(), Refusal> {
         let asking = tables.pool_handle(asking, Capabilities::READ)?;
         let Some(state) = tables.containers.get(&container) else { return Ok(()) };
-        Rights::of(asking.user(), Resource::Container, &state.record.ownership)
-            .destroy(asking.capabilities)?;
+        Rights::of(asking.user(), Resource::Container, &state.record.ownership).destroy(
+            Resource::Pool
+                .implied_by(asking.capabilities)
+                .within(tables.pool_rights(asking.user()).granted()),
+        )?;
         if tables.destroying.contains_key(&container) {
             return Ok(());
         }

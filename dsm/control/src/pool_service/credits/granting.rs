@@ -131,8 +131,11 @@ impl<E: Env> Credits<E> {
         let uid = pool.tables.borrow().info(pool.uuid, handle)?.uid.ok_or(Status::BAD_HANDLE)?;
         let sharing = pool.tables.borrow_mut().container(container)?.sharing.clone();
         let may_grow = || {
-            let (credits, now) = (&pool.tables.borrow().credits, self.env.clock().now());
-            credits.may_grow(handle) && !credits.embargo.holds(now) && !sharing.embargo.holds(now)
+            let (tables, now) = (pool.tables.borrow(), self.env.clock().now());
+            tables.credits.may_grow(handle)
+                && !tables.credits.embargo.holds(now)
+                && !sharing.embargo.holds(now)
+                && !self.handles.has_lost_access(&tables, container, handle)
         };
         let of_margins = || {
             let tables = pool.tables.borrow();

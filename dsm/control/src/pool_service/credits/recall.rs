@@ -102,6 +102,17 @@ impl<E: Env> Recalls<E> {
         recalling()
     }
 
+    /// Recalls the credit of one handle. False: it has none.
+    pub fn recall_from(&self, pool: &PoolState<E>, handle: Uuid) -> bool {
+        let credits = &mut pool.tables.borrow_mut().credits;
+        let has_credit = credits.bytes_of(handle) > 0;
+        if has_credit {
+            credits.recall(handle);
+            self.due.notify_one();
+        }
+        has_credit
+    }
+
     /// Recalls the credits of some containers. False: they have none.
     fn recall_credits(&self, pool: &PoolState<E>, containers: &[Uuid]) -> bool {
         let (tables, mut has_any) = (&mut *pool.tables.borrow_mut(), false);

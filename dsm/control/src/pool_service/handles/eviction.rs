@@ -61,6 +61,12 @@ impl<E: Env> Handles<E> {
     /// Evicts a pool's handles that are due, some at a time; returns when the next one is.
     async fn sweep_pool(&self, pool: &Rc<PoolState<E>>) -> Time {
         let (mut next, mut after) = (Time::NEVER, Unbounded);
+        if !pool.are_handles_checked.replace(true)
+            && self.close_disallowed(pool, None, Uuid::nil()).await.is_err()
+        {
+            pool.are_handles_checked.set(false);
+            next = self.env.clock().now() + RETRY_INTERVAL;
+        }
         loop {
             let now = self.env.clock().now();
             let (mut due, mut last) = (Vec::new(), None);

@@ -9,6 +9,7 @@
 //! open_modes.rs   exclusive handles, and those that evict others
 //! opening.rs      container handles are opened, and told to targets
 //! read_only.rs    pools that have no writers
+//! revoking.rs     handles whose users have lost their permissions
 //! ```
 
 use std::rc::Rc;
@@ -24,8 +25,8 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    admission::Admission, command::Commands, leadership::Leadership, pools::Pools, state::PoolState,
-    time_of_day::TimeOfDay,
+    admission::Admission, command::Commands, credits::Recalls, leadership::Leadership, pools::Pools,
+    state::PoolState, time_of_day::TimeOfDay,
 };
 
 mod askers;
@@ -36,6 +37,7 @@ mod eviction;
 mod open_modes;
 mod opening;
 mod read_only;
+mod revoking;
 
 pub use askers::Askers;
 pub use closes::Closes;
@@ -47,6 +49,7 @@ pub struct Handles<E: Env> {
     time: Rc<TimeOfDay<E>>,
     pools: Rc<Pools<E>>,
     admission: Rc<Admission<E>>,
+    recalls: Rc<Recalls<E>>,
     commands: Rc<Commands<E>>,
     /// Told when a handle has lost its user, or could not be closed.
     lost: Notify,
@@ -61,6 +64,7 @@ impl<E: Env> Handles<E> {
         time: &Rc<TimeOfDay<E>>,
         pools: &Rc<Pools<E>>,
         admission: &Rc<Admission<E>>,
+        recalls: &Rc<Recalls<E>>,
         commands: &Rc<Commands<E>>,
     ) -> Rc<Self> {
         Rc::new(Self {
@@ -69,6 +73,7 @@ impl<E: Env> Handles<E> {
             time: time.clone(),
             pools: pools.clone(),
             admission: admission.clone(),
+            recalls: recalls.clone(),
             commands: commands.clone(),
             lost: Notify::new(),
             closed: Recent::default(),

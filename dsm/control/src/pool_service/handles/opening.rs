@@ -110,7 +110,12 @@ impl<E: Env> Handles<E> {
     }
 
     /// What the user of a pool handle may do with a container, whatever its list says.
-    fn granted_by_export(&self, tables: &Tables, pool_handle: Uuid, container: Uuid) -> Capabilities {
+    pub(super) fn granted_by_export(
+        &self,
+        tables: &Tables,
+        pool_handle: Uuid,
+        container: Uuid,
+    ) -> Capabilities {
         match tables.handles.get(&pool_handle) {
             Some(handle)
                 if tables.exports.contains_key(&container)

@@ -44,7 +44,7 @@ impl<E: Env> Properties<E> {
         let SetAcl { acl, request } = ask.body()?;
         let pool = self.pools.pool_of(ask.handle, &ask.responder)?;
         self.commands.apply_once(ask, &pool, request, &Command::Acl { asking: ask.handle, acl })?;
-        pool.rdb.settled().await
+        Box::pin(self.handles.enforce_lists(&pool, None, ask.handle)).await
     }
 
     /// The owner and the access list of a container.
@@ -60,9 +60,9 @@ impl<E: Env> Properties<E> {
     /// Replaces the access list of a container.
     pub async fn set_container_acl(&self, ask: &Ask<E>) -> Result<(), Refusal> {
         let SetAcl { acl, request } = ask.body()?;
-        let (pool, _) = self.pools.open_container(ask, Capabilities::NONE)?;
+        let (pool, container) = self.pools.open_container(ask, Capabilities::NONE)?;
         self.commands.apply_once(ask, &pool, request, &Command::ContainerAcl { asking: ask.handle, acl })?;
-        pool.rdb.settled().await
+        Box::pin(self.handles.enforce_lists(&pool, Some(container), ask.handle)).await
     }
 
     /// Replaces the access list of a container, unless it has changed.
@@ -97,6 +97,8 @@ impl<E: Env> Properties<E> {
                 Resource::Container => Command::ContainerAcl { asking, acl },
             };
             self.commands.apply_once(ask, &pool, request, &command)?;
+            let container = pool.tables.borrow().container_of.get(&asking).copied();
+            Box::pin(self.handles.enforce_lists(&pool, container, asking)).await?;
         }
         pool.rdb.settled().await.map(|()| swaps)
     }

@@ -20,6 +20,7 @@ use super::{
     admission::Admission,
     command::{Command, Commands},
     credits::Recalls,
+    handles::Handles,
     pools::Pools,
     quotas::Quotas,
     time_of_day::TimeOfDay,
@@ -36,6 +37,7 @@ pub struct Properties<E: Env> {
     admission: Rc<Admission<E>>,
     recalls: Rc<Recalls<E>>,
     commands: Rc<Commands<E>>,
+    handles: Rc<Handles<E>>,
     quotas: Rc<Quotas<E>>,
 }
 
@@ -46,6 +48,7 @@ impl<E: Env> Properties<E> {
         admission: &Rc<Admission<E>>,
         recalls: &Rc<Recalls<E>>,
         commands: &Rc<Commands<E>>,
+        handles: &Rc<Handles<E>>,
         quotas: &Rc<Quotas<E>>,
     ) -> Rc<Self> {
         Rc::new(Self {
@@ -54,6 +57,7 @@ impl<E: Env> Properties<E> {
             admission: admission.clone(),
             recalls: recalls.clone(),
             commands: commands.clone(),
+            handles: handles.clone(),
             quotas: quotas.clone(),
         })
     }

@@ -1,5 +1,7 @@
 //! Changing the owner of a container: by a user with permission `o`, or by an administrator.
 
+use std::rc::Rc;
+
 use daos_dsm::{
     access::{Capabilities, Identity},
     rpc::control::{ContainerSetOwner, SetOwner},
@@ -42,7 +44,7 @@ impl<E: Env> Properties<E> {
     async fn change_owner(
         &self,
         ask: &Ask<E>,
-        pool: &PoolState<E>,
+        pool: &Rc<PoolState<E>>,
         container: Uuid,
         asking: Option<Uuid>,
         SetOwner { uid, gid, request }: SetOwner,
@@ -59,7 +61,7 @@ impl<E: Env> Properties<E> {
         self.commands.apply_once(ask, pool, request, &Command::Owner { container, asking, uid, gid })?;
         drop(recalled);
         let owner = pool.tables.borrow_mut().container(container)?.record.ownership.owner;
-        pool.rdb.settled().await?;
+        Box::pin(self.handles.enforce_lists(pool, Some(container), asking.unwrap_or_default())).await?;
         Ok(owner)
     }
 }

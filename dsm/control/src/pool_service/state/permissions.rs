@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! * A user's groups are those of the connection that opened the pool handle. They are stored with the handle.
-//! * Data, properties and the pool's `c` and `d` depend on the handle, and so on the list at the time of opening.
+//! * A pool handle permits what it was opened for, as far as the present list still grants that.
+//! * Data and properties depend on the container handle, which is closed when its user loses them.
 //!   Lists, owners and a container's `d` depend on the present list, but for a [giver](crate::records::Activity::giver).
 
 use daos_dsm::access::{Acl, Capabilities, Denied, Ownership, Resource, Rights, User};
@@ -39,10 +40,10 @@ impl Tables {
             .get(&handle)
             .filter(|_| !self.leaving.contains(&handle))
             .ok_or_else(|| Refusal::new(Status::BAD_HANDLE, "the pool handle is not open"))?;
+        self.pool_rights(record.user()).require(needed)?;
         if Resource::Pool.implied_by(record.capabilities).permits(needed) {
             return Ok(record);
         }
-        self.pool_rights(record.user()).require(needed)?;
         let message =
             format!("the pool handle was opened without permission {needed}; connect again with it");
         Err(Refusal::new(Status::NOT_PERMITTED, message))

@@ -1,0 +1,127 @@
+//! Handles whose users have lost their permissions.
+//!
+//! # Invariants
+//!
+//! * A change of a list or an owner is answered when the handles that it no longer allows are closed. The handle that made the change is spared.
+//! * A mount with a credit is first given the time of a recall to store its changes.
+//! * Nothing is stored about this: a new leader checks all handles against the lists.
+
+use std::{rc::Rc, time::Duration};
+
+use daos_dsm::{
+    access::{Capabilities, Resource, Rights},
+    alias::alias_of,
+};
+use daos_dsm_base::{handle_canaries::KEPT_ACCESS, refusal::Refusal};
+use daos_xstream::{Clock, Env, join_all, rpc::Status};
+use uuid::Uuid;
+
+use super::Handles;
+use crate::pool_service::state::{PoolState, Tables};
+
+/// The letters that a container handle carries. The others are checked against the present list at each use.
+const CARRIED: Capabilities = Capabilities::READ
+    .with(Capabilities::WRITE)
+    .with(Capabilities::GET_PROPERTIES)
+    .with(Capabilities::SET_PROPERTIES);
+/// How long a change waits for mounts before its client has to ask again, and how often it looks.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// Handles that are closed side by side.
+const CLOSES_AT_ONCE: usize = 64;
+
+impl Tables {
+    /// Whether the user of a pool handle may no longer connect.
+    fn is_shut_out(&self, pool_handle: Uuid) -> bool {
+        let connection = self.handles.get(&pool_handle);
+        connection
+            .is_some_and(|record| !self.pool_rights(record.user()).granted().permits(Capabilities::READ))
+    }
+}
+
+impl<E: Env> Handles<E> {
+    /// Whether a container handle carries a permission that its user no longer has.
+    pub fn has_lost_access(&self, tables: &Tables, container: Uuid, handle: Uuid) -> bool {
+        let judge = || {
+            let state = tables.containers.get(&container)?;
+            let open = state.handles.get(&handle).filter(|open| !open.flags.is_left())?;
+            let user = tables.handles.get(&open.pool_handle)?.user();
+            let granted = Rights::of(user, Resource::Container, &state.record.ownership)
+                .granted()
+                .with(self.granted_by_export(tables, open.pool_handle, container))
+                .with(tables.kept_by(container, handle));
+            let is_allowed =
+                Resource::Container.implied_by(granted).permits(open.capabilities.within(CARRIED));
+            Some(!is_allowed || tables.is_shut_out(open.pool_handle))
+        };
+        judge().unwrap_or(false)
+    }
+
+    /// Settles a change of the list or owner of a container, or else of the pool. Returns when the access that it takes away has ended.
+    pub async fn enforce_lists(
+        &self,
+        pool: &Rc<PoolState<E>>,
+        container: Option<Uuid>,
+        spared: Uuid,
+    ) -> Result<(), Refusal> {
+        pool.rdb.settled().await?;
+        let clock = self.env.clock();
+        let deadline = clock.now() + WAIT_MAX;
+        while let Err(refusal) = self.close_disallowed(pool, container, spared).await {
+            if !refusal.status.retry_helps() || clock.now() >= deadline {
+                // The client may not ask again.
+                pool.are_handles_checked.set(false);
+                self.lost.notify_one();
+                return Err(refusal);
+            }
+            clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// One attempt to close the handles that the lists do not allow: those of one container, or else all of the pool.
+    pub(super) async fn close_disallowed(
+        &self,
+        pool: &Rc<PoolState<E>>,
+        only: Option<Uuid>,
+        spared: Uuid,
+    ) -> Result<(), Refusal> {
+        if self.env.has_defect(KEPT_ACCESS) {
+            return Ok(());
+        }
+        let (mut handles, mut connections) = (Vec::new(), Vec::new());
+        {
+            let tables = pool.tables.borrow();
+            let containers = only.unwrap_or(Uuid::nil())..=only.unwrap_or(Uuid::max());
+            for (container, state) in tables.containers.range(containers) {
+                let is_due = |handle: &&Uuid| {
+                    **handle != spared && self.has_lost_access(&tables, *container, **handle)
+                };
+                handles.extend(state.handles.keys().filter(is_due).copied());
+            }
+            if only.is_none() {
+                let is_due = |handle: &&Uuid| **handle != spared && tables.is_shut_out(**handle);
+                connections.extend(tables.handles.keys().filter(is_due).copied());
+            }
+        }
+        let count = handles.len();
+        handles.retain(|handle| !self.recalls.recall_from(pool, *handle));
+        let close = async |handle: &Uuid| {
+            tracing::info!(handle = %alias_of(*handle), pool = %pool.uuid, "closing a handle whose user has lost its permissions");
+            self.close(pool, *handle).await
+        };
+        for some in handles.chunks(CLOSES_AT_ONCE) {
+            join_all(some.iter().map(&close)).await.into_iter().collect::<Result<(), Refusal>>()?;
+        }
+        if handles.len() < count {
+            let text = "the change is made, and a mount that loses its access is still storing its files";
+            return Err(Refusal::new(Status::TRY_AGAIN, text));
+        }
+        for some in connections.chunks(CLOSES_AT_ONCE) {
+            let ended = join_all(some.iter().map(|handle| self.disconnect(pool, *handle))).await;
+            ended.into_iter().collect::<Result<(), Refusal>>()?;
+        }
+        // An earlier attempt may have removed them, and still wait for this.
+        pool.rdb.settled().await
+    }
+}
