@@ -10,3 +10,5 @@ pub const FORGOTTEN_LOAN: Defect = Defect::Named("forgotten-loan");
 pub const FORGOTTEN_CREDIT: Defect = Defect::Named("forgotten-credit");
 /// A vpool that opens does not read its margin.
 pub const FORGOTTEN_MARGIN: Defect = Defect::Named("forgotten-margin");
+/// An engine stops although mounts have not stored what they have gathered.
+pub const UNRECALLED_STOP: Defect = Defect::Named("unrecalled-stop");

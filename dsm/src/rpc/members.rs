@@ -229,6 +229,15 @@ pub struct MembersStop {
     pub force: bool,
 }
 
+/// MANAGEMENT / PREPARE_STOP. The reply is empty. `IN_USE` names the mounts that are not done; the request may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrepareStop {
+    /// The caller.
+    pub identity: Identity,
+    /// The engines that are about to stop.
+    pub ranks: Vec<u32>,
+}
+
 /// MANAGEMENT / MEMBERS_REPLACE. The reply is the number of pools that have lost something, as a `u32`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersReplace {

@@ -137,6 +137,8 @@ pub mod management {
     pub const NODE_LIST: u8 = 64;
     /// Let nobody in any more with what a node's keys vouch for.
     pub const NODE_REVOKE: u8 = 65;
+    /// Before a stop: have mounts store what they have gathered.
+    pub const PREPARE_STOP: u8 = 66;
 }
 
 /// Procedures of [`module::POOL`].

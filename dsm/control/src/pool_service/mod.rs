@@ -100,7 +100,7 @@ pub(crate) struct PoolService<E: Env> {
     pub time: Rc<TimeOfDay<E>>,
     pub pools: Rc<Pools<E>>,
     pub admission: Rc<Admission<E>>,
-    pub recalls: Rc<Recalls<E>>,
+    recalls: Rc<Recalls<E>>,
     pub surveyor: Rc<Surveyor<E>>,
     pub handles: Rc<Handles<E>>,
     pub epochs: Rc<Epochs<E>>,

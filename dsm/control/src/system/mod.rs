@@ -126,8 +126,9 @@ pub async fn start<E: Env>(
 
 /// Ends what [`start`] began on one xstream: nothing is served any more, and nothing is left for the next start to replay.
 pub async fn stop<E: Env>(env: &E) -> Result<(), Refusal> {
-    if let Some(links) = env.locals().get::<several::Links<E>>() {
-        links.hand_vpools_over().await;
+    match env.locals().get::<several::Links<E>>() {
+        Some(links) => links.hand_vpools_over().await,
+        None => membership::stopping::await_mounts(env, to_services(env)).await,
     }
     if let Some(endpoint) = Endpoint::of(env) {
         endpoint.stop();
@@ -265,6 +266,7 @@ impl<E: Env> System<E> {
                 self.service.leadership.leads_still().await.map(|()| Advice::Granted)
             }
             Question::Batch { routines, .. } => Ok(batches::answer(&self.service, routines).await),
+            Question::Stop => self.service.credits.recall_for_stop().map(|()| Advice::Granted),
             question => self.service.advise(question).await,
         }
     }
@@ -282,7 +284,7 @@ impl<E: Env> System<E> {
                 self.steering.terms.send_map(vpool, version).await.map(|()| Advice::Granted)
             }
             Question::Stop => {
-                self.steering.planner.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted)
+                self.maintenance.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted)
             }
             question => self.advise(asked.rank, question).await,
         };

@@ -11,7 +11,12 @@
 //! * A credit is stored. Its phase and its draws are not: the holder repeats its `Stop`, and a new leader counts the stores.
 //! * All credits together are granted within the least margin of any vpool.
 
-use std::{cell::Cell, collections::BTreeMap, rc::Rc, time::Duration};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_dsm::rpc::credits::{CallSlot, CreditReply, Draw};
 use daos_dsm_base::refusal::Refusal;
@@ -107,6 +112,8 @@ pub struct Book {
     numbers: BTreeMap<Uuid, u64>,
     /// The credits that are recalled, each with the seconds that its holder has had.
     recalled: BTreeMap<Uuid, u64>,
+    /// The credits that are recalled for a stop. Their holders are not evicted.
+    asked_back: BTreeSet<Uuid>,
     total: u64,
     by_user: BTreeMap<u32, u64>,
     by_container: BTreeMap<Uuid, u64>,
@@ -165,6 +172,7 @@ impl Book {
     fn end(&mut self, handle: Uuid) -> Option<(Uuid, u64)> {
         let Credit { record, drawn, news, .. } = self.credits.remove(&handle)?;
         self.recalled.remove(&handle);
+        self.asked_back.remove(&handle);
         self.total -= record.bytes;
         subtract(&mut self.by_user, record.uid, record.bytes);
         subtract(&mut self.by_container, record.container, record.bytes);
@@ -191,7 +199,7 @@ impl Book {
     }
 
     pub(super) fn reply(&self, handle: Uuid) -> CreditReply {
-        CreditReply { bytes: self.bytes_of(handle), is_recalled: self.recalled.contains_key(&handle) }
+        CreditReply { bytes: self.bytes_of(handle), is_recalled: self.is_recalled(handle) }
     }
 
     /// Notes a request of a handle, and ends the one that waits. False: it is late.
@@ -229,8 +237,7 @@ impl Book {
 
     /// Whether a credit may be raised, or a new one granted to this handle.
     pub(super) fn may_grow(&self, handle: Uuid) -> bool {
-        !self.recalled.contains_key(&handle)
-            && self.credits.get(&handle).is_none_or(|credit| !credit.is_stopped)
+        !self.is_recalled(handle) && self.credits.get(&handle).is_none_or(|credit| !credit.is_stopped)
     }
 
     /// Recalls the credit of a handle, if it has one.
@@ -245,6 +252,19 @@ impl Book {
         if self.recalled.len() < self.credits.len() {
             Vec::from_iter(self.credits.keys().copied()).into_iter().for_each(|handle| self.recall(handle));
         }
+    }
+
+    /// Recalls all credits without a deadline. Returns them.
+    pub(super) fn ask_back(&mut self) -> impl ExactSizeIterator<Item = &CreditRecord> {
+        if self.asked_back.len() < self.credits.len() {
+            self.asked_back = self.credits.keys().copied().collect();
+            self.wake_all();
+        }
+        self.credits.values().map(|credit| &credit.record)
+    }
+
+    fn is_recalled(&self, handle: Uuid) -> bool {
+        self.recalled.contains_key(&handle) || self.asked_back.contains(&handle)
     }
 
     pub(super) fn recalled(&self) -> Vec<Uuid> {

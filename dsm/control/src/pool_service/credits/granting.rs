@@ -135,6 +135,7 @@ impl<E: Env> Credits<E> {
             tables.credits.may_grow(handle)
                 && !tables.credits.embargo.holds(now)
                 && !sharing.embargo.holds(now)
+                && !self.is_stopping()
                 && !self.handles.has_lost_access(&tables, container, handle)
         };
         let of_margins = || {

@@ -5,13 +5,14 @@
 //! granting.rs  the requests of holders; where the room for a new credit comes from
 //! holders.rs   draws; the eviction of holders that do not comply with a recall
 //! recall.rs    recalls, for changes that lack room
+//! stops.rs     recalls before a stop
 //! ```
 //!
 //! `docs/dev/decisions/credits.md` has the reasons.
 
-use std::rc::Rc;
+use std::{cell::Cell, rc::Rc};
 
-use daos_xstream::{Env, sync::Semaphore};
+use daos_xstream::{Env, Time, sync::Semaphore};
 
 use super::{command::Commands, handles::Handles, leadership::Leadership, pools::Pools, quotas::Quotas};
 
@@ -19,6 +20,7 @@ mod book;
 mod granting;
 mod holders;
 mod recall;
+mod stops;
 
 pub use book::{Book, CreditRecord, Embargo};
 pub use recall::{Drained, Recalls, for_vpool, recalling, to_keep};
@@ -37,6 +39,8 @@ pub struct Credits<E: Env> {
     quotas: Rc<Quotas<E>>,
     /// The places of requests that wait for news of a credit.
     polls: Rc<Semaphore>,
+    /// Until then a stop is expected, and no credit is granted.
+    stop_ends: Cell<Time>,
 }
 
 impl<E: Env> Credits<E> {
@@ -58,6 +62,7 @@ impl<E: Env> Credits<E> {
             handles: handles.clone(),
             quotas: quotas.clone(),
             polls: Semaphore::new(POLLS_MAX),
+            stop_ends: Cell::default(),
         })
     }
 }

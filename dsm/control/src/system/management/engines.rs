@@ -4,7 +4,7 @@ use daos_dsm::rpc::{
     clocks::SetTime,
     contacts::SetReplicas,
     management,
-    members::{MembersExclude, MembersRebuild, MembersReplace, MembersStop},
+    members::{MembersExclude, MembersRebuild, MembersReplace, MembersStop, PrepareStop},
     node::NodeCall,
     properties::PropertiesRequest,
 };
@@ -25,6 +25,11 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 self.check_own_key(ask, "stops no engine")?;
                 answer(&self.maintenance.stop_engines(&request, ask.request()).await?)
+            }
+            management::PREPARE_STOP => {
+                let request: PrepareStop = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.maintenance.prepare_stop(&request.ranks).await?)
             }
             management::MEMBERS_EXCLUDE => {
                 let request: MembersExclude = ask.body()?;

@@ -5,6 +5,7 @@
 //! * Unless it is forced, a stop leaves every available vpool an in-sync replica, all encoded data readable, and the metadata its majority.
 //! * An engine counts as stopped from the moment when its stop is accepted. So two requests at once cannot take both replicas.
 //! * A stop is a record of the metadata, and names one incarnation. The engine finds it in the answer to its next report, from any leader.
+//! * Any stop that takes data out of service first waits for mounts with write-back. If it takes the majority, all primaries close in order.
 
 use std::{collections::BTreeSet, rc::Rc, time::Duration};
 
@@ -12,11 +13,12 @@ use daos_dsm::rpc::{
     engine::LEASE_WAITED,
     hosting,
     members::{EventKind, MembersStop, ReplicaState},
-    target::Question,
+    target::{Advice, Question},
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_dsm_target::Host;
+use daos_dsm_target::{Ask, Host};
 use daos_xstream::{Bug, Clock, Env, Media, race, rpc::Status, sync::Notify, timeout};
+use uuid::Uuid;
 
 use super::maintenance::Maintenance;
 use crate::system::several::Links;
@@ -27,7 +29,13 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 pub const STOP_GRACE: Duration = Duration::from_secs(1);
 /// How long an engine that stops waits until others have its vpools, and until another one leads.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
-/// The same for an engine that has nothing to hand over.
+/// How long an engine without vpools waits for the leader's first answer.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long an engine waits for mounts before it begins to stop.
+const RECALL_MAX: Duration = Duration::from_secs(30);
+/// How long the leader holds an administrator's question about those mounts.
+const RECALL_HELD: Duration = Duration::from_secs(1);
+/// How long a leader waits until its own stop is stored.
 const LAST_WORD_MAX: Duration = Duration::from_millis(200);
 const RESIGN_MAX: Duration = Duration::from_millis(300);
 /// Ranks that one refusal names.
@@ -56,16 +64,15 @@ impl<E: Env> Links<E> {
     pub async fn hand_vpools_over(&self) {
         let (env, clock, host) = (self.env(), self.env().clock(), Host::of(self.env()).await);
         let hand_over = async {
-            if env.media().list(hosting::FOLDER).await.is_ok_and(|pools| pools.is_empty()) {
-                // The leader notes how far pools without a table have come, unless it stops, too.
-                let _ = timeout(clock, clock.now() + LAST_WORD_MAX, self.ask(Question::Stop)).await;
-                return self.note_own_stop().await;
-            }
-            while self.ask(Question::Stop).await.is_err() {
-                clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
-            }
+            // Without vpools, the leader only notes how far pools without a table have come, unless it stops, too.
+            let has_vpools = !env.media().list(hosting::FOLDER).await.is_ok_and(|pools| pools.is_empty());
+            let patience = if has_vpools { HAND_OVER_MAX } else { ANSWER_MAX };
+            let is_let_go = ask_to_stop(env, patience, async || self.ask(Question::Stop).await).await;
             self.note_own_stop().await;
-            if let Some(session) = self.system().and_then(|system| system.service.leadership.session.clone())
+            let system = self.system().filter(|system| !system.steering.hosts.is_shutting_down());
+            if let Some(session) = system.and_then(|system| system.service.leadership.session.clone())
+                && has_vpools
+                && is_let_go
             {
                 // Clients need a leader to find the new primaries.
                 session.resign();
@@ -77,7 +84,7 @@ impl<E: Env> Links<E> {
                 clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
             }
         };
-        let _ = timeout(clock, clock.now() + HAND_OVER_MAX, race(out_of_service, hand_over)).await;
+        race(out_of_service, hand_over).await;
     }
 
     /// A leader has nobody to take leave of. The next one finds its stop among the events.
@@ -86,6 +93,42 @@ impl<E: Env> Links<E> {
         system.roster.chronicle.note(EventKind::Stopped, system.service.leadership.config.rank);
         let clock = self.env().clock();
         let _ = timeout(clock, clock.now() + LAST_WORD_MAX, system.service.leadership.leads_still()).await;
+    }
+}
+
+/// Before a lone engine stops: waits until its mounts have stored their changes. Each xstream waits for that.
+pub async fn await_mounts<E: Env>(env: &E, services: Ask) {
+    // The first xstream may have ended the services already.
+    let ask = async || match services(Question::Stop).await {
+        Err(refusal) if refusal.status == Status::IN_USE => Err(refusal),
+        _ => Ok(Advice::Granted),
+    };
+    ask_to_stop(env, HAND_OVER_MAX, ask).await;
+}
+
+/// Asks until the services let this engine go. Gives up after `patience`, or later while they wait for mounts.
+async fn ask_to_stop<E: Env>(
+    env: &E,
+    patience: Duration,
+    ask: impl AsyncFn() -> Result<Advice, Refusal>,
+) -> bool {
+    let clock = env.clock();
+    let (begun, mut deadline) = (clock.now(), clock.now() + patience);
+    loop {
+        match timeout(clock, deadline, ask()).await {
+            Ok(Ok(_)) => return true,
+            Ok(Err(refusal)) if refusal.status == Status::IN_USE => {
+                if clock.now().since(begun) >= RECALL_MAX {
+                    let text = "the engine stops all the same; these changes are lost unless it starts again before their mounts give up";
+                    tracing::error!("{}; {text}", refusal.message);
+                    return false;
+                }
+                deadline = clock.now() + HAND_OVER_MAX;
+            }
+            Ok(Err(_)) if clock.now() < deadline => {}
+            _ => return false,
+        }
+        clock.sleep_until(clock.now() + LOOK_INTERVAL).await;
     }
 }
 
@@ -119,6 +162,37 @@ impl<E: Env> Maintenance<E> {
         })
     }
 
+    /// Answers an engine that is about to stop. `IN_USE`: it has to wait for mounts.
+    pub async fn let_stop(&self, rank: u32, life: Uuid) -> Result<(), Refusal> {
+        self.steering.hosts.note_stopping(rank, life);
+        let ranks = BTreeSet::from([rank]);
+        if self.loss_of_majority(&ranks, &self.going_with(&ranks)?).is_some() {
+            self.steering.hosts.note_shutdown();
+        }
+        self.recall_if_needed(&ranks)?;
+        self.steering.planner.let_stop(rank).await
+    }
+
+    /// Returns when these engines can stop without losing what mounts have gathered. `IN_USE`: ask again.
+    pub async fn prepare_stop(&self, ranks: &[u32]) -> Result<(), Refusal> {
+        let (clock, ranks) = (self.service.env.clock(), ranks.iter().copied().collect());
+        let deadline = clock.now() + RECALL_HELD;
+        loop {
+            match self.recall_if_needed(&ranks) {
+                Err(_) if clock.now() < deadline => clock.sleep_until(clock.now() + LOOK_INTERVAL).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn recall_if_needed(&self, ranks: &BTreeSet<u32>) -> Result<(), Refusal> {
+        let is_needed = self.service.leadership.session.is_none()
+            || self.service.credits.delay_a_stop()
+            // Cells that are not counted yet may be needed.
+            || !matches!(self.loss_without(ranks, &self.going_with(ranks)?), Ok(None));
+        if is_needed { self.service.credits.recall_for_stop() } else { Ok(()) }
+    }
+
     /// Waits until every engine has reported again, or is known to be gone. One that has just crashed still has its lease.
     async fn await_reports(&self) {
         let clock = self.service.env.clock();
@@ -140,6 +214,19 @@ impl<E: Env> Maintenance<E> {
         if ranks.is_empty() {
             return Ok(());
         }
+        let going = self.going_with(ranks)?;
+        let Some(reason) = self.loss_without(ranks, &going)? else { return Ok(()) };
+        let others: Vec<u32> = going.difference(ranks).copied().collect();
+        let besides = if others.is_empty() {
+            String::new()
+        } else {
+            format!(" (engine {} is stopping already)", listed(&others))
+        };
+        Err(Refusal::new(Status::IN_USE, format!("no engine was stopped{besides}: {reason}, or say --force")))
+    }
+
+    /// These engines, and those that are stopping already.
+    fn going_with(&self, ranks: &BTreeSet<u32>) -> Result<BTreeSet<u32>, Refusal> {
         let mut going = ranks.clone();
         if !self.service.env.planted(Bug::ForgottenStop) {
             let is_stopping = |rank: &u32| {
@@ -148,21 +235,15 @@ impl<E: Env> Maintenance<E> {
             };
             going.extend(self.register.engines()?.keys().copied().filter(is_stopping));
         }
-        let reason =
-            match self.loss_of_majority(ranks, &going).or_else(|| self.loss_of_replicas(ranks, &going)) {
-                Some(reason) => reason,
-                None => match self.loss_of_cells(ranks, &going)? {
-                    Some(reason) => reason,
-                    None => return Ok(()),
-                },
-            };
-        let others: Vec<u32> = going.difference(ranks).copied().collect();
-        let besides = if others.is_empty() {
-            String::new()
-        } else {
-            format!(" (engine {} is stopping already)", listed(&others))
-        };
-        Err(Refusal::new(Status::IN_USE, format!("no engine was stopped{besides}: {reason}, or say --force")))
+        Ok(going)
+    }
+
+    /// Why data would become unavailable without `ranks`, when all that are `going` have gone.
+    fn loss_without(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Result<Option<String>, Refusal> {
+        match self.loss_of_majority(ranks, going).or_else(|| self.loss_of_replicas(ranks, going)) {
+            None => self.loss_of_cells(ranks, going),
+            reason => Ok(reason),
+        }
     }
 
     fn loss_of_majority(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {

@@ -1,6 +1,11 @@
 //! Engines as the hosts of replicas: whether they are there, and how orders and sessions reach a replica.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_dsm::{
     pool_map::TargetId,
@@ -24,6 +29,8 @@ use crate::{
 
 /// One that is still there after this time is taken to stay.
 const STOP_MAX: Duration = Duration::from_secs(30);
+/// A leader that still has its majority so long after the last word of a shutdown goes on.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(4);
 
 /// The engines, as hosts of replicas.
 pub struct Hosts<E: Env> {
@@ -32,6 +39,8 @@ pub struct Hosts<E: Env> {
     roster: Rc<Roster<E>>,
     /// Engines that have asked to stop: their incarnation, and since when.
     stopping: RefCell<BTreeMap<u32, (Uuid, Time)>>,
+    /// When an engine has first and last asked for a stop that takes the majority of the metadata.
+    shutdown: Cell<Option<(Time, Time)>>,
     away_since: RefCell<BTreeMap<u32, Time>>,
 }
 
@@ -46,6 +55,7 @@ impl<E: Env> Hosts<E> {
             register: register.clone(),
             roster: roster.clone(),
             stopping: RefCell::default(),
+            shutdown: Cell::default(),
             away_since: RefCell::default(),
         })
     }
@@ -65,18 +75,44 @@ impl<E: Env> Hosts<E> {
         Ok(if is_gone { Presence::Gone } else { Presence::Away })
     }
 
-    /// For how long an engine has wanted to stop.
+    /// For how long an engine has wanted to stop. In a shutdown all running engines count: none will serve, and each primary should close in order.
     pub fn stopping_for(&self, rank: u32) -> Option<Duration> {
+        let with_all = || self.roster.life_of(rank).and(self.shutdown_since());
+        Some(self.service.env.clock().now().since(self.asked_to_stop(rank).or_else(with_all)?))
+    }
+
+    fn asked_to_stop(&self, rank: u32) -> Option<Time> {
         let (life, since) = self.stopping.borrow().get(&rank).copied()?;
-        let time = self.service.env.clock().now().since(since);
-        (self.roster.life_of(rank) == Some(life) && time < STOP_MAX).then_some(time)
+        let is_recent = self.service.env.clock().now().since(since) < STOP_MAX;
+        (self.roster.life_of(rank) == Some(life) && is_recent).then_some(since)
+    }
+
+    fn shutdown_since(&self) -> Option<Time> {
+        let (first, last) = self.shutdown.get()?;
+        (self.service.env.clock().now().since(last) < SHUTDOWN_MAX).then_some(first)
+    }
+
+    /// Whether the engines that are stopping take the majority of the metadata with them.
+    pub fn is_shutting_down(&self) -> bool {
+        self.shutdown_since().is_some()
     }
 
     /// Notes that an incarnation has asked to stop, unless that is known.
-    pub(super) fn note_stopping(&self, rank: u32, life: Uuid) {
-        if self.stopping_for(rank).is_none() {
+    pub fn note_stopping(&self, rank: u32, life: Uuid) {
+        if self.asked_to_stop(rank).is_none() {
             self.stopping.borrow_mut().insert(rank, (life, self.service.env.clock().now()));
         }
+    }
+
+    /// Notes that a stop takes the majority of the metadata.
+    pub fn note_shutdown(&self) {
+        let now = self.service.env.clock().now();
+        self.shutdown.set(Some((self.shutdown_since().unwrap_or(now), now)));
+    }
+
+    /// An engine has joined, and may bring the majority back.
+    pub fn end_shutdown(&self) {
+        self.shutdown.take();
     }
 
     /// Whether the engine of a replica has run ever since its term or session began.

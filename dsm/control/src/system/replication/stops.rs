@@ -5,7 +5,6 @@ use std::{rc::Rc, time::Duration};
 use daos_dsm::rpc::hosting::VpoolName;
 use daos_dsm_base::{refusal::Refusal, replication::table::Replica};
 use daos_xstream::{Clock, Env, rpc::Status};
-use uuid::Uuid;
 
 use super::planner::Planner;
 
@@ -17,20 +16,17 @@ const STOP_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<E: Env> Planner<E> {
     /// Returns when no vpool needs the engines any more that are stopping. They wait for each other, because the leader needs their votes.
-    pub async fn let_stop(self: &Rc<Self>, rank: u32, life: Uuid) -> Result<(), Refusal> {
+    pub async fn let_stop(self: &Rc<Self>, rank: u32) -> Result<(), Refusal> {
         let clock = self.service.env.clock();
         let deadline = clock.now() + STOP_HELD;
-        self.hosts.note_stopping(rank, life);
+        let mut has_steered = false;
         while self.need_stopping_engines() {
             if clock.now() >= deadline {
                 return Err(Refusal::new(Status::TRY_AGAIN, "vpools are still being handed over"));
             }
             clock.sleep_until(clock.now() + STOP_INTERVAL).await;
-            if self
-                .hosts
-                .stopping_for(rank)
-                .is_some_and(|time| (STOP_TOGETHER..2 * STOP_TOGETHER).contains(&time))
-            {
+            if !has_steered && self.hosts.stopping_for(rank).is_some_and(|time| time >= STOP_TOGETHER) {
+                has_steered = true;
                 self.steer_soon();
             }
         }

@@ -189,7 +189,8 @@ impl<E: Env> Views<E> {
             targets: member.map_or(1, |member| member.join.targets.len() as u32),
             free_bytes: offer.map(|offer| offer.saturating_sub(totals.bytes_of(rank))),
             is_drained: self.roster.wishes.of(rank).is_drained,
-            is_stopping: self.hosts.stopping_for(rank).is_some_and(|time| time >= STOP_TOGETHER),
+            is_stopping: self.hosts.stopping_for(rank).is_some_and(|time| time >= STOP_TOGETHER)
+                && !self.service.credits.delay_a_stop(),
             resyncs: totals.resyncs.get(&rank).copied().unwrap_or_default(),
         })
     }
