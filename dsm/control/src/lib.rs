@@ -31,7 +31,7 @@ pub use crate::{
     },
     system::{
         BELIEVED_ROW, EARLY_DRAIN, FindingKind, HASTY_VERDICT, LATE_OFFER, OVERWRITTEN_FORK, REUSED_RANK,
-        STOP_GRACE, Survey, SystemUsage, ask_for_holders, enrol, find_system, start, stop, stop_ordered,
-        take_over,
+        STOP_GRACE, Survey, SystemUsage, UNUSED_EQUAL, ask_for_holders, enrol, find_system, start, stop,
+        stop_ordered, take_over,
     },
 };

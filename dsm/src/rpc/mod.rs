@@ -61,7 +61,7 @@ pub mod management {
     pub const MEMBERS_EXCLUDE: u8 = 7;
     /// What has happened to the engines.
     pub const EVENTS: u8 = 8;
-    /// Give up the storage of an engine.
+    /// Give up the storage of an engine, unless a pool loses data with it.
     pub const MEMBERS_REPLACE: u8 = 9;
     /// Take an engine out for good. The body is that of [`MEMBERS_REPLACE`], and the reply is empty.
     pub const MEMBERS_REMOVE: u8 = 40;
@@ -139,6 +139,8 @@ pub mod management {
     pub const NODE_REVOKE: u8 = 65;
     /// Before a stop: have mounts store what they have gathered.
     pub const PREPARE_STOP: u8 = 66;
+    /// [`MEMBERS_REPLACE`], whatever is lost.
+    pub const MEMBERS_REPLACE_FORCED: u8 = 67;
 }
 
 /// Procedures of [`module::POOL`].

@@ -128,6 +128,17 @@ impl Floor {
         is_before(mark, self.mark, u64::from(!self.is_final))
     }
 
+    /// Whether a replica that is not complete has all acknowledged writes all the same: the last term has closed cleanly, with no frame after its last one.
+    pub fn is_reached_by(&self, engine: u32, mark: Mark) -> bool {
+        let place = |mark: Mark| (mark.term, mark.generation, mark.frame);
+        let is_untouched = self.absent.get(&engine).is_some_and(|absent| !absent.is_overwritten);
+        self.is_final
+            && is_untouched
+            && !self.may_have_fork()
+            && !mark.has_gaps
+            && place(mark) == place(self.mark)
+    }
+
     /// Whether a replica with this mark has lost what it had.
     pub fn has_gone_back(&self, replica: &Replica, mark: Mark) -> bool {
         match self.absent.get(&replica.engine) {
@@ -247,9 +258,11 @@ impl Floor {
         *self = Self { absent, departures, pool, has_lost: true, ..Self::default() };
     }
 
-    /// Follows a change of the row. `mark` is that of the new primary, for `Appoint` and `Opened`, if it was asked.
+    /// Follows a change of the row. `mark` is that of the new primary, for `Appoint`, `Opened` and `Choose`, if it was asked.
     pub fn follow(&mut self, (before, after): (&Row, &Row), event: &Event, mark: Option<Mark>) {
-        if matches!(event, Event::Choose(_)) {
+        if let Event::Choose(engine) = *event
+            && !mark.is_some_and(|mark| self.is_reached_by(engine, mark))
+        {
             self.lower();
         }
         let chooses_fork = matches!(*event, Event::Choose(engine) if self.forks().any(|fork| fork == engine));

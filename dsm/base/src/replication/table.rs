@@ -167,7 +167,7 @@ pub enum Event {
     Removed(u64),
     /// An administrator has given up the storage of this engine.
     GivenUp(u32),
-    /// An administrator has the vpool go on from the replica on this engine, whatever that lacks.
+    /// The vpool goes on from the replica on this engine: by an administrator's choice, or because its mark shows that it lacks nothing.
     Choose(u32),
 }
 

@@ -237,6 +237,11 @@ impl<E: Env> Line<'_, E> {
                 record.detail("exclude", is_out);
             }
             management::MEMBERS_STOP => record.detail("ranks", ask.body::<MembersStop>()?.ranks),
+            management::MEMBERS_REPLACE_FORCED => {
+                "members_replace".clone_into(&mut record.action);
+                record.detail("ranks", [ask.body::<MembersReplace>()?.rank]);
+                record.detail("force", true);
+            }
             management::MEMBERS_REPLACE | management::MEMBERS_REMOVE => {
                 record.detail("ranks", [ask.body::<MembersReplace>()?.rank]);
             }

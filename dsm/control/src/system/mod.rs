@@ -65,7 +65,7 @@ mod time;
 
 pub use management::{FindingKind, Survey, SystemUsage};
 pub use membership::{EARLY_DRAIN, REUSED_RANK, STOP_GRACE, stop_ordered};
-pub use replication::{BELIEVED_ROW, OVERWRITTEN_FORK};
+pub use replication::{BELIEVED_ROW, OVERWRITTEN_FORK, UNUSED_EQUAL};
 pub use seats::{enrol, find_system, take_over};
 pub use space::{HASTY_VERDICT, LATE_OFFER, ask_for_holders};
 

@@ -36,10 +36,11 @@ impl<E: Env> System<E> {
                 self.administrator(ask, request.identity)?;
                 answer(&self.maintenance.exclude(&request, ask.request()).await?)
             }
-            management::MEMBERS_REPLACE => {
+            management::MEMBERS_REPLACE | management::MEMBERS_REPLACE_FORCED => {
                 let request: MembersReplace = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.maintenance.give_up(request.rank, ask.request()).await?)
+                let force = ask.procedure == management::MEMBERS_REPLACE_FORCED;
+                answer(&self.maintenance.give_up(request.rank, force, ask.request()).await?)
             }
             management::MEMBERS_REMOVE => {
                 let request: MembersReplace = ask.body()?;

@@ -12,7 +12,7 @@ use super::{
     roster::{Roster, Wish},
 };
 use crate::{
-    pool_service::{PoolService, command::Command},
+    pool_service::{PoolService, command::Command, state::PoolState},
     system::{
         pools::Maps,
         register::Register,
@@ -21,6 +21,23 @@ use crate::{
         space::{Accounts, Cells, Dependents},
     },
 };
+
+/// Pools that one refusal names.
+const POOLS_NAMED: usize = 8;
+
+/// Refuses to give an engine up if these pools may need its storage.
+fn unless_any_at_stake(rank: u32, pools: &[String]) -> Result<(), Refusal> {
+    if pools.is_empty() {
+        return Ok(());
+    }
+    let more = if pools.len() > POOLS_NAMED { ", ..." } else { "" };
+    let text = format!(
+        "nothing was changed: pool {}{more} would lose data that no running engine has; start engine {rank} and all others \
+         if their disks are intact, or give that data up for good: dmg system replace --force {rank}",
+        pools[..pools.len().min(POOLS_NAMED)].join(", ")
+    );
+    Err(Refusal::new(Status::NOT_EMPTY, text))
+}
 
 /// Takes engines out of service for administrators: stops, drains, exclusions and replacements.
 pub struct Maintenance<E: Env> {
@@ -92,7 +109,8 @@ impl<E: Env> Maintenance<E> {
     }
 
     /// Gives up the storage of an engine for lost: an empty one may take its rank. Returns how many pools have lost something.
-    pub async fn give_up(&self, rank: u32, number: u64) -> Result<u32, Refusal> {
+    /// Without `force` it refuses to lose anything.
+    pub async fn give_up(&self, rank: u32, force: bool, number: u64) -> Result<u32, Refusal> {
         let Some(session) = &self.service.leadership.session else {
             let text = "this engine is alone: format its storage anew, and nothing is left of its pools";
             return Err(Refusal::new(Status::INVALID, text));
@@ -116,12 +134,24 @@ impl<E: Env> Maintenance<E> {
         let is_drained = matches!(self.drain_of(rank), Some(Drain::Done { .. }));
         let (mut poorer, mut doubtful) = (Vec::new(), Vec::new());
         let pools: Vec<_> = self.service.pools.served().values().cloned().collect();
+        let loses_vpool = |pool: &PoolState<E>| match pool.has_table() {
+            true => self.steering.sets.would_lose(pool, rank),
+            false => pool.tables.borrow().map.targets_of(rank).next().is_some(),
+        };
+        let is_at_stake = |pool: &&Rc<PoolState<E>>| {
+            loses_vpool(pool) || losing.contains(&pool.uuid) || uncounted.contains(&pool.uuid)
+        };
+        if !force && self.register.engines()?.get(&rank).is_some_and(|storage| !storage.is_nil()) {
+            unless_any_at_stake(
+                rank,
+                &Vec::from_iter(pools.iter().filter(is_at_stake).map(|pool| pool.name())),
+            )?;
+        }
         for pool in pools {
-            let has_lost = match pool.has_table() {
-                true => self.steering.sets.give_up_replicas(&pool, rank)?,
-                false => pool.tables.borrow().map.targets_of(rank).next().is_some(),
-            };
-            if has_lost && !pool.has_table() {
+            let has_lost = loses_vpool(&pool);
+            if pool.has_table() {
+                self.steering.sets.give_up_replicas(&pool, rank)?;
+            } else if has_lost {
                 pool.apply(&Command::Lose { rank }, &self.service.leadership.config.limits)?;
             }
             if has_lost || losing.contains(&pool.uuid) || reported.contains(&pool.uuid) {

@@ -34,6 +34,8 @@ use crate::{
 pub const BELIEVED_ROW: Defect = Defect::Named("believed-row");
 /// A replica that returns is overwritten, although the vpool has gone on from an older state.
 pub const OVERWRITTEN_FORK: Defect = Defect::Named("overwritten-fork");
+/// A dropped secondary never takes over, although it has missed no write.
+pub const UNUSED_EQUAL: Defect = Defect::Named("unused-equal");
 
 /// How soon files are tried again that could not be read.
 const UNREADABLE_AGAIN: Duration = Duration::from_secs(2);
@@ -143,6 +145,33 @@ impl<E: Env> Inspector<E> {
             held.extend(complete.map(|replica| replica.engine).filter(|engine| !fit.contains(engine)));
         }
         held
+    }
+
+    /// The engine of a dropped secondary that has missed no write, in a vpool without a primary.
+    pub(super) fn equal_replica(&self, pool: &PoolState<E>, vpool: VpoolName, row: &Row) -> Option<u32> {
+        if row.primary().is_some() || self.service.env.has_defect(UNUSED_EQUAL) {
+            return None;
+        }
+        let (floor, progress) = (pool.floor(vpool.ordinal), self.tracker.progress(vpool));
+        let is_equal = |replica: &&Replica| {
+            replica.state == State::Stale
+                && self
+                    .heard(&progress, replica)
+                    .mark()
+                    .is_some_and(|mark| floor.is_reached_by(replica.engine, mark))
+        };
+        row.replicas.iter().find(is_equal).map(|replica| replica.engine)
+    }
+
+    /// The same, if each complete replica has gone back, cannot be read, or is not expected back.
+    pub(super) fn stand_by(&self, pool: &PoolState<E>, vpool: VpoolName, row: &Row) -> Option<u32> {
+        let engine = self.equal_replica(pool, vpool, row)?;
+        let (floor, progress) = (pool.floor(vpool.ordinal), self.tracker.progress(vpool));
+        let is_useless = |replica: &Replica| match self.heard(&progress, replica) {
+            Heard::Mark(mark, _) => floor.is_above(mark),
+            heard => heard == Heard::Nothing,
+        };
+        row.replicas.iter().filter(|replica| replica.state.is_complete()).all(is_useless).then_some(engine)
     }
 
     /// Whether a vpool without a primary is about to get one.
@@ -280,7 +309,10 @@ impl<E: Env> Inspector<E> {
                     .untold_drops
                     .extend(rows.0.replicas.iter().find(is_dropped).map(|replica| replica.engine));
             }
-            Event::Choose(_) => progress.inspections.clear(),
+            Event::Choose(engine) => {
+                mark = rows.0.on(engine).and_then(|replica| self.heard(&progress, replica).mark());
+                progress.inspections.clear();
+            }
             Event::Sync { engine, .. } => drop(progress.inspections.remove(&engine)),
             _ => {}
         }

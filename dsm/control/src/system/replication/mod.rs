@@ -57,7 +57,7 @@ mod terms;
 mod tracker;
 mod views;
 
-pub use inspection::{BELIEVED_ROW, OVERWRITTEN_FORK};
+pub use inspection::{BELIEVED_ROW, OVERWRITTEN_FORK, UNUSED_EQUAL};
 pub use space::{keeps_reserve, largest_vpool, replica_counts, reserved_by};
 
 /// The parts that carry the tables out, as far as the other services call them.

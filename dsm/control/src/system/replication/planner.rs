@@ -87,7 +87,7 @@ impl<E: Env> Planner<E> {
 
     /// One round for one pool. Returns whether a row has changed.
     pub(super) fn steer(self: &Rc<Self>, pool: &Rc<PoolState<E>>, totals: &Totals) -> Result<bool, Refusal> {
-        let has_ended = self.end_lost_terms(pool)?;
+        let has_ended = self.end_lost_terms(pool)? | self.sets.choose_equal_replicas(pool)?;
         let (mut view, mut events) = (self.views.view(pool, totals)?, Vec::new());
         if self.service.env.planted(Bug::ForgottenRelief)
             && view.engines.values().any(|engine| engine.is_drained)

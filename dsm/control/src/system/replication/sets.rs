@@ -208,11 +208,42 @@ impl<E: Env> ReplicaSets<E> {
         pool.routes.set(tables.map.targets()[ordinal as usize].id, route);
     }
 
-    /// Forgets the replicas of an engine whose storage is given up. Returns whether the pool has lost a vpool with them.
-    pub fn give_up_replicas(&self, pool: &PoolState<E>, rank: u32) -> Result<bool, Refusal> {
-        let lost = || pool.tables.borrow().rows.iter().filter(|row| row.is_lost()).count();
-        let (before, count) = (lost(), pool.tables.borrow().rows.len() as u32);
-        self.change_rows(pool, (0..count).map(|ordinal| (ordinal, Event::GivenUp(rank))).collect())?;
-        Ok(lost() > before)
+    /// Has dropped secondaries that have missed no write take the place of replicas that cannot serve. Returns whether there are any.
+    pub(super) fn choose_equal_replicas(&self, pool: &PoolState<E>) -> Result<bool, Refusal> {
+        let choice = |(ordinal, row): (u32, &Row)| {
+            Some((
+                ordinal,
+                Event::Choose(self.inspector.stand_by(pool, VpoolName { pool: pool.uuid, ordinal }, row)?),
+            ))
+        };
+        let events: Vec<_> = (0..).zip(&pool.tables.borrow().rows).filter_map(choice).collect();
+        let has_any = !events.is_empty();
+        self.change_rows(pool, events).map(|()| has_any)
+    }
+
+    /// The vpools whose only complete replica is on this engine, each with the engine of a secondary that can take over all the same.
+    fn only_on(&self, pool: &PoolState<E>, rank: u32) -> Vec<(u32, Option<u32>)> {
+        let if_only = |(ordinal, row): (u32, &Row)| {
+            let complete = row.replicas.iter().filter(|replica| replica.state.is_complete());
+            let equal = || self.inspector.equal_replica(pool, VpoolName { pool: pool.uuid, ordinal }, row);
+            complete.map(|replica| replica.engine).eq([rank]).then(|| (ordinal, equal()))
+        };
+        (0..).zip(&pool.tables.borrow().rows).filter_map(if_only).collect()
+    }
+
+    /// Whether a pool would lose a vpool with the storage of an engine.
+    pub fn would_lose(&self, pool: &PoolState<E>, rank: u32) -> bool {
+        self.only_on(pool, rank).iter().any(|(_, equal)| equal.is_none())
+    }
+
+    /// Forgets the replicas of an engine whose storage is given up.
+    pub fn give_up_replicas(&self, pool: &PoolState<E>, rank: u32) -> Result<(), Refusal> {
+        let choices = self.only_on(pool, rank).into_iter();
+        let choices = choices.filter_map(|(ordinal, equal)| Some((ordinal, Event::Choose(equal?))));
+        let count = pool.tables.borrow().rows.len() as u32;
+        self.change_rows(
+            pool,
+            choices.chain((0..count).map(|ordinal| (ordinal, Event::GivenUp(rank)))).collect(),
+        )
     }
 }
