@@ -57,6 +57,10 @@ pub struct SystemConfig {
     pub contacts: daos_dsm::rpc::contacts::ContactBook,
     /// The `rd_fac` of new pools for which none is named.
     pub copies: u8,
+    /// The server file names no `copies`. While this engine leads, a new pool on several engines gets at least two replicas.
+    pub chooses_copies: bool,
+    /// While this engine leads, a single replica of the metadata becomes three as soon as there are engines for them.
+    pub spreads_metadata: bool,
     /// Where the engine learns whose keys are not good any more.
     pub revocations: Revocations,
     /// Bytes of the log of a new replica of the metadata; `None`: the usual 16 MiB.

@@ -71,6 +71,9 @@ impl<E: Env> Membership<E> {
                     "the replicas of the metadata are not those that there should be"
                 );
             }
+            if let Err(refusal) = self.seats.spread_metadata() {
+                tracing::debug!(error = refusal.message, "the metadata cannot get further replicas yet");
+            }
             // After a failure the longer wait stays until the next look.
             let _ = self.roster.timeout.end_fall();
             let (now, waited) = (clock.now(), self.roster.timeout.waited());

@@ -157,7 +157,11 @@ impl<E: Env> Roster<E> {
     /// The `rd_fac` of a new pool on these targets, if none is named.
     pub fn usual_rd_fac(&self, on: &[NewTarget]) -> u8 {
         let engines = self.engines.borrow();
-        on.iter().filter_map(|target| Some(engines.get(&target.id.rank)?.join.copies)).max().unwrap_or(0)
+        let named = on.iter().filter_map(|target| Some(engines.get(&target.id.rank)?.join.copies)).max();
+        let chooses =
+            self.service.leadership.config.system.as_ref().is_some_and(|system| system.chooses_copies);
+        let has_two = on.iter().any(|target| target.id.rank != on[0].id.rank);
+        named.unwrap_or(0).max(u8::from(chooses && has_two))
     }
 
     /// Whether one of these targets lies on drives.

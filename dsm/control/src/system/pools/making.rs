@@ -219,8 +219,12 @@ impl<E: Env> Provisioner<E> {
             _ => return invalid("this kind of size is not supported; name the size in bytes".into()),
         };
         if let Some(most) = largest(false).filter(|most| bytes > *most) {
+            let fewer = match record.rd_fac {
+                0 => "",
+                _ => ". A pool with --properties rd_fac:0 can be larger, but loses data with any disk",
+            };
             let text = format!(
-                "with rd_fac:{} the engines have room for a pool of {} at most, not {}; see dmg storage query usage",
+                "with rd_fac:{} the engines have room for a pool of {} at most, not {}; see dmg storage query usage{fewer}",
                 record.rd_fac,
                 show_size(most),
                 show_size(bytes)

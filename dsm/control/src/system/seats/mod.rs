@@ -1,10 +1,10 @@
 //! Which engines keep the metadata: the leader's record of seats. `docs/dev/seats.md` describes the protocol.
 //!
-//! A system has no such record before its first `dmg system set-replicas`. Until then the founders have the seats, by their ranks.
+//! A system has no such record before its metadata first moves. Until then the founders have the seats, by their ranks.
 //!
 //! | Runs on | Files |
 //! |---|---|
-//! | the leader, with the roster | this one has the record; `requests` change it; `moving` carries out the pure `plan` |
+//! | the leader, with the roster | this one has the record; `requests` and `spreading` change it; `moving` carries out the pure `plan` |
 //! | each engine | `entering` finds the system; the `keeper` runs the engine's replica; `metadata` reports on it |
 //!
 //! # Invariants
@@ -18,6 +18,7 @@ mod metadata;
 mod moving;
 mod plan;
 mod requests;
+mod spreading;
 
 pub use entering::{enrol, find_system, take_over};
 pub use keeper::Keeper;

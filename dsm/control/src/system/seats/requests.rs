@@ -29,7 +29,9 @@ impl<E: Env> Seats<E> {
     ) -> Result<SeatProgress, Refusal> {
         let (session, _) = self.of_several()?;
         if let Some(ranks) = ranks {
-            self.service.admission.change_system_once(request, || self.want_seats(ranks))?;
+            self.service
+                .admission
+                .change_system_once(request, || self.want_seats(ranks, "an administrator"))?;
             self.keep_seats();
         }
         let (wanted, (version, since)) = (self.wanted_seats(), self.published.get());
@@ -45,7 +47,8 @@ impl<E: Env> Seats<E> {
         Ok(SeatProgress { wanted, away, is_done: step == Step::Done && !session.is_changing() && has_spread })
     }
 
-    fn want_seats(&self, mut ranks: Vec<u32>) -> Result<(), Refusal> {
+    /// `cause` begins the text of the event.
+    pub(super) fn want_seats(&self, mut ranks: Vec<u32>, cause: &str) -> Result<(), Refusal> {
         let invalid = |text: &str| Err(Refusal::new(Status::INVALID, text));
         ranks.sort_unstable();
         if !matches!(ranks.len(), 1 | 3 | 5) || ranks.windows(2).any(|pair| pair[0] == pair[1]) {
@@ -88,7 +91,7 @@ impl<E: Env> Seats<E> {
         if record.contacts.seats.len() as u64 >= PLACES {
             return invalid("too many earlier moves have not ended; name engines that vote already");
         }
-        let text = format!("an administrator moves the metadata to the engines {}", listed(&ranks));
+        let text = format!("{cause} moves the metadata to the engines {}", listed(&ranks));
         record.wanted = ranks;
         self.store_seats(record)?;
         self.roster.chronicle.notify(self.service.leadership.config.rank, "ReplicasSet", &text);
