@@ -86,7 +86,7 @@ impl<E: Env> Provisioner<E> {
             self.check_named(named, &targets)?;
         }
         let usual = Some(self.roster.usual_rd_fac(&targets))
-            .filter(|rd_fac| *rd_fac > 0 || self.needs_table(&targets));
+            .filter(|rd_fac| *rd_fac > 0 || self.needs_table(self.roster.has_drives(&targets)));
         if let Some(redundant) =
             redundant.or(usual.map(|rd_fac| (PoolSize::Bytes(request.bytes), Redundancy::new(rd_fac))))
         {
@@ -104,9 +104,10 @@ impl<E: Env> Provisioner<E> {
         result
     }
 
-    /// Whether a pool on these targets needs a table even with one replica. Without one, a lost drive would keep its whole engine out.
-    fn needs_table(&self, on: &[NewTarget]) -> bool {
-        self.seats.replica_count() > 0 && self.roster.has_drives(on)
+    /// Whether a pool needs a table even with one replica. Without one, a damaged pool or a lost drive keeps its whole engine out.
+    pub(super) fn needs_table(&self, has_drives: bool) -> bool {
+        self.steering.sets.policy().is_ok()
+            && (has_drives || self.service.leadership.has_feature_level(4) == Ok(true))
     }
 
     /// A closed pool may come back with its drive. Its label and size are not known until then, so neither may be given away.
@@ -359,7 +360,7 @@ impl<E: Env> Provisioner<E> {
         there.tell(Order::PoolRemove { pool }).await
     }
 
-    /// Removes pools that are not complete, announces the others, and upgrades those on drives, until this engine has the services no more.
+    /// Removes pools that are not complete, announces the others, and upgrades stored ones, until this engine has the services no more.
     pub async fn remove_what_is_left(&self) {
         let (mut upgrades_due, mut are_lists_migrated) = (Time::default(), false);
         while let Some(session) =
@@ -384,7 +385,7 @@ impl<E: Env> Provisioner<E> {
                     pools.values().filter_map(|pool| self.service.properties.migrate_list(pool).err());
                 are_lists_migrated = failures.count() == 0;
             }
-            self.upgrade_pools_on_drives(&mut upgrades_due).await;
+            self.give_tables(&mut upgrades_due).await;
             self.remove_leftovers().await;
             let clock = self.service.env.clock();
             let _ = race(session.over(), clock.sleep_until(clock.now() + RETRY_INTERVAL)).await;

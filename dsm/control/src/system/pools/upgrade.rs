@@ -1,4 +1,4 @@
-//! Gives a table to pools that have none, when they get their first `rd_fac`, come to lie on drives, or are [migrated](super::migration).
+//! Gives a table to pools that have none, when they get their first `rd_fac`, come to lie on drives, reach feature level 4, or are [migrated](super::migration).
 //!
 //! # Invariant
 //!
@@ -94,11 +94,10 @@ impl<E: Env> Provisioner<E> {
         upgraded
     }
 
-    /// Gives a table to each pool that has come to lie on drives, unless that is not `due` yet. Without one, a lost drive would keep its
-    /// whole engine out.
-    pub async fn upgrade_pools_on_drives(&self, due: &mut Time) {
+    /// Gives a table to each pool that [needs one](Self::needs_table), unless that is not `due` yet.
+    pub async fn give_tables(&self, due: &mut Time) {
         let clock = self.service.env.clock();
-        if clock.now() < *due || self.steering.sets.policy().is_err() {
+        if clock.now() < *due {
             return;
         }
         let has_drives = |rank: &u32| self.roster.engines.borrow()[rank].join.drive_faults.is_some();
@@ -108,11 +107,11 @@ impl<E: Env> Provisioner<E> {
             let Some(pool) = pool else { continue };
             let ranks = pool.targets().ranks();
             if ranks.iter().all(|rank| self.roster.life_of(*rank).is_some())
-                && ranks.iter().any(has_drives)
+                && self.needs_table(ranks.iter().any(has_drives))
                 && self.service.pools.unless_busy(uuid).and(self.accounts.unless_growing(uuid)).is_ok()
             {
                 if let Err(refusal) = self.upgrade_pool(&pool, 0).await {
-                    tracing::warn!(pool = %uuid, error = refusal.message, "a pool on drives has not got its table; that is tried again");
+                    tracing::warn!(pool = %uuid, error = refusal.message, "a pool has not got its table; that is tried again");
                     *due = clock.now() + UPGRADE_PAUSE;
                 }
                 self.steering.planner.steer_soon();
