@@ -141,6 +141,8 @@ pub mod management {
     pub const PREPARE_STOP: u8 = 66;
     /// [`MEMBERS_REPLACE`], whatever is lost.
     pub const MEMBERS_REPLACE_FORCED: u8 = 67;
+    /// Refused unless the system works at the feature level in the body, a `u32`. The reply is empty.
+    pub const CHECK_FEATURE_LEVEL: u8 = 68;
 }
 
 /// Procedures of [`module::POOL`].

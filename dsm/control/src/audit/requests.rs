@@ -57,7 +57,8 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
     Ok(match ask.procedure {
         POOL_LIST | POOL_LOOKUP | POOL_QUERY | POOL_TIERS | POOL_VPOOLS | POOL_FAULT_DOMAINS
         | STORAGE_QUERY | CACHE_QUERY | MEMBERS | MEMBERS_REMOVED | EVENTS | NOTICES | FINDINGS
-        | USER_LIST | NODE_LIST | QUOTA_LIST | BUDGET_QUERY | S3_USERS | TOP | PREPARE_STOP => false,
+        | USER_LIST | NODE_LIST | QUOTA_LIST | BUDGET_QUERY | S3_USERS | TOP | PREPARE_STOP
+        | CHECK_FEATURE_LEVEL => false,
         POOL_PROPERTIES => ask.body::<PoolPropertiesRequest>()?.change.is_some(),
         ALL_PROPERTIES => ask.body::<PropertiesRequest>()?.change.is_some(),
         SET_REPLICAS => ask.body::<SetReplicas>()?.ranks.is_some(),

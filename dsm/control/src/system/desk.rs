@@ -129,6 +129,7 @@ const MANAGEMENT_PROCEDURES: &[(u8, &str)] = &[
     (procedures::POOL_FAULT_DOMAINS, "pool_fault_domains"),
     (procedures::MEMBERS_STOP, "members_stop"),
     (procedures::MEMBERS_REPLACE_FORCED, "members_replace_forced"),
+    (procedures::CHECK_FEATURE_LEVEL, "check_feature_level"),
     (procedures::PREPARE_STOP, "prepare_stop"),
     (procedures::ALL_PROPERTIES, "all_properties"),
     (procedures::POOL_CREATE_REDUNDANT, "pool_create_redundant"),

@@ -26,6 +26,7 @@ impl<E: Env> System<E> {
                 self.check_own_key(ask, "stops no engine")?;
                 answer(&self.maintenance.stop_engines(&request, ask.request()).await?)
             }
+            management::CHECK_FEATURE_LEVEL => answer(&self.roster.check_level_for_client(ask.body()?)?),
             management::PREPARE_STOP => {
                 let request: PrepareStop = ask.body()?;
                 self.administrator(ask, request.identity)?;

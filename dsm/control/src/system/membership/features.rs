@@ -12,7 +12,7 @@ use daos_dsm::rpc::engine::{FEATURE_LEVEL_MIN, Grant, Join};
 use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
 
-use super::roster::Roster;
+use super::{listed, roster::Roster};
 use crate::{pool_service::PoolService, system::register::Register};
 
 /// The refusal of an engine whose release does not fit its system. That engine ends.
@@ -101,6 +101,27 @@ impl<E: Env> Roster<E> {
             self.register.note_feature_level(None, level)?;
         }
         Ok(())
+    }
+
+    /// Refuses a client that needs a higher feature level than the system works at.
+    pub fn check_level_for_client(&self, needed: u32) -> Result<(), Refusal> {
+        let leadership = &self.service.leadership;
+        if needed <= leadership.config.feature_level() && leadership.has_feature_level(needed)? {
+            return Ok(());
+        }
+        let behind = self.features.engines_behind()?;
+        if behind.iter().any(|rank| self.is_unknown(*rank)) {
+            return Err(Refusal::new(Status::TRY_AGAIN, "not all engines have reported yet"));
+        }
+        let which = match needed <= leadership.config.feature_level() {
+            true => format!("engine {}", listed(&behind)),
+            false => "all engines".to_owned(),
+        };
+        let text = format!(
+            "this program is newer than the system, and needs feature level {needed}; upgrade and start {which}, \
+             or use the clients of the last release until then"
+        );
+        Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text))
     }
 
     fn is_long_absent(&self, rank: u32) -> bool {
