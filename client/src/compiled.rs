@@ -106,8 +106,9 @@ async fn copies<E: Env>(
     path: &Path,
     options: copy::CopyOptions,
 ) {
+    let trust = copy::Trust::between(container, container).await;
     let _ = copy::into_container(container, path, b"", options, |_| {}).await;
-    let _ = copy::export(container.env(), files, b"", path, options, |_| {}).await;
-    let _ = copy::between(container, b"", container, b"", options, |_| {}).await;
+    let _ = copy::export_with(container.env(), files, b"", path, options, trust, |_| {}).await;
+    let _ = copy::between_with(container, b"", container, b"", options, trust, |_| {}).await;
     let _ = restore.run(|_| {}).await;
 }

@@ -37,7 +37,7 @@ mod originals;
 mod privileges;
 mod restore;
 
-pub use between::{between, between_with};
+pub use between::between_with;
 pub use privileges::Trust;
 pub use restore::{Restore, Step};
 
@@ -203,19 +203,7 @@ pub async fn into_container<E: Env>(
 /// directories. `report` is called after every file. What was copied is not flushed to the local disk. What cannot be read any more is left out:
 /// the error says that at the end.
 ///
-/// The source is [untrusted](Trust::Untrusted), since `fs` does not say who can write to it. [`export_with`] can trust it.
-pub async fn export<E: Env, T: Store>(
-    env: &E,
-    fs: &Fs<T>,
-    from: &[u8],
-    to: &Path,
-    options: CopyOptions,
-    report: impl FnMut(&Progress) + 'static,
-) -> Result<Progress, CopyError> {
-    export_with(env, fs, from, to, options, Trust::Untrusted, report).await
-}
-
-/// The same as [`export`], with the caller's trust in the source, such as [`Trust::of`] its container.
+/// `trust` decides whether privileges are copied. [`Trust::of`] finds it for the source's container.
 pub async fn export_with<E: Env, T: Store>(
     env: &E,
     fs: &Fs<T>,

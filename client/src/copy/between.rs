@@ -19,19 +19,7 @@ pub(super) const PAGE_NAMES: u32 = 512;
 
 /// Copies the file or tree at `from` in `source` to `to` in `into`, which is open for writing, and commits it. What is copied is the
 /// newest committed state of `source`. `to` and `report` are as in [`import`](super::import()); so is what happens if the engine
-/// restarts meanwhile. [`Trust::between`] decides whether privileges are copied.
-pub async fn between<E: Env>(
-    source: &Container<E>,
-    from: &[u8],
-    into: &Container<E>,
-    to: &[u8],
-    options: CopyOptions,
-    report: impl FnMut(&Progress) + 'static,
-) -> Result<Progress, CopyError> {
-    between_with(source, from, into, to, options, Trust::between(source, into).await, report).await
-}
-
-/// The same as [`between`], with the caller's trust in the source.
+/// restarts meanwhile. `trust` decides whether privileges are copied. [`Trust::between`] finds it for two containers.
 pub async fn between_with<E: Env>(
     source: &Container<E>,
     from: &[u8],

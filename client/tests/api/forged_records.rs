@@ -2,7 +2,7 @@
 
 use daos::{
     At, Container, ContainerKind, Fetched, FsError,
-    copy::{self, CopyOptions},
+    copy::{self, CopyOptions, Trust},
     fs::{
         Seek,
         layout::{SUPERBLOCK_DKEY, akey::ATTRIBUTES, superblock_object},
@@ -78,7 +78,15 @@ fn a_copy_leaps_over_gaps_of_exbibytes() {
             put(fs, path, 1 << 50, b"mid").await;
             put(fs, path, LAST, b"end").await;
         }
-        let copied = copy::between(container, b"/a", container, b"/copy", CopyOptions::default(), |_| {});
+        let copied = copy::between_with(
+            container,
+            b"/a",
+            container,
+            b"/copy",
+            CopyOptions::default(),
+            Trust::Trusted,
+            |_| {},
+        );
         assert_eq!(copied.await.unwrap().bytes, u64::MAX);
         let file = fs.open("/copy/file").await.unwrap();
         assert_eq!(file.seek(1 << 30, Seek::Data).await.unwrap(), Some(1 << 50));

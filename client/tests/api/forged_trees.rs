@@ -3,7 +3,7 @@
 
 use daos::{
     At, Container, ContainerKind, Fetched, FsError,
-    copy::{self, CopyError, CopyOptions, Restore},
+    copy::{self, CopyError, CopyOptions, Restore, Trust},
     fs::{Visited, layout::akey::ATTRIBUTES},
     verify,
 };
@@ -48,10 +48,24 @@ fn each_walk_ends_at_a_second_entry_of_a_folder_and_names_it() {
             assert_eq!((report.unreadable.len(), report.progress.files), (1, 1));
 
             let local = tempfile::tempdir().unwrap();
-            assert_damaged(copy::export(container.env(), &fs, b"/a", local.path(), options, |_| {}).await);
+            assert_damaged(
+                copy::export_with(
+                    container.env(),
+                    &fs,
+                    b"/a",
+                    local.path(),
+                    options,
+                    Trust::Untrusted,
+                    |_| {},
+                )
+                .await,
+            );
             assert_eq!(std::fs::read(local.path().join("file")).unwrap(), b"kept");
 
-            assert_damaged(copy::between(&container, b"/a", &container, b"/copy", options, |_| {}).await);
+            assert_damaged(
+                copy::between_with(&container, b"/a", &container, b"/copy", options, Trust::Trusted, |_| {})
+                    .await,
+            );
             assert_eq!(fs.read_file("/copy/file").await.unwrap(), b"kept");
 
             let restore = Restore::new(&container, epoch, b"/a", Some(b"/back")).await.unwrap();

@@ -71,7 +71,17 @@ fn a_copy_that_fails_removes_only_its_own_file() {
         put(&fs, "/theirs", 0, b"theirs").await;
         put(&fs, "/large", 0, &vec![1; 3 << 20]).await;
         let options = copy::CopyOptions { chunks_in_flight: 1, chunk_bytes: 1 << 18, ..Default::default() };
-        let copy = || copy::between(&container, b"/large", &container, b"/copy", options, |_| {});
+        let copy = || {
+            copy::between_with(
+                &container,
+                b"/large",
+                &container,
+                b"/copy",
+                options,
+                copy::Trust::Trusted,
+                |_| {},
+            )
+        };
         copy().await.unwrap_err();
         fs.stat("/copy").await.unwrap_err();
         let replace = async {

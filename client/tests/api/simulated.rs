@@ -5,7 +5,7 @@ use std::{rc::Rc, time::Duration};
 use super::common::{Cluster, open};
 use daos::{
     Anchor, At, Epoch, Fetched, FormatOptions, Fs, FsError, IoBuffer, ObjectType,
-    copy::{CopyOptions, export, import},
+    copy::{CopyOptions, Trust, between_with, export_with, import},
     fs::{Attributes, Options},
 };
 use daos_dsr::{client::Epochs, memory::MemoryTargets};
@@ -245,7 +245,7 @@ fn copy_there_and_back(scratch: &std::path::Path, source: &std::path::Path, dire
     let again = cluster.run(move |client| async move {
         let container = open(&client, "tree").await;
         let fs = container.mount().await.unwrap();
-        export(container.env(), &fs, b"/copy", &back, options, |_| {}).await.unwrap()
+        export_with(container.env(), &fs, b"/copy", &back, options, Trust::Untrusted, |_| {}).await.unwrap()
     });
     assert_eq!(again, progress);
     over_links(scratch, &cluster, &to);
@@ -273,7 +273,7 @@ fn over_links(scratch: &std::path::Path, cluster: &Cluster, to: &std::path::Path
         let container = open(&client, "tree").await;
         let fs = container.mount().await.unwrap();
         let options = CopyOptions { owners: false, ..CopyOptions::default() };
-        export(container.env(), &fs, b"/copy", &again, options, |_| {}).await.unwrap();
+        export_with(container.env(), &fs, b"/copy", &again, options, Trust::Untrusted, |_| {}).await.unwrap();
     });
     let left: Vec<_> = std::fs::read_dir(&outside).expect("readdir").collect();
     assert_eq!(left.len(), 1, "{left:?}");
@@ -300,7 +300,7 @@ fn a_copy_out_asks_once_what_an_entry_is() {
         file.close().await.unwrap();
         let before = pool.requests();
         let options = CopyOptions { owners: false, ..CopyOptions::default() };
-        export(&env, &fs, b"/d", &to, options, |_| {}).await.unwrap();
+        export_with(&env, &fs, b"/d", &to, options, Trust::Untrusted, |_| {}).await.unwrap();
         pool.requests() - before
     });
     // What is copied is looked up twice, and once for its extended attributes. Then there are two listings, three entries, and the rest of the file.
@@ -321,7 +321,7 @@ fn a_copy_from_a_larger_first_block_is_whole() {
         let (source, into) = (open(&client, "wide").await, open(&client, "tree").await);
         let file = source.mount().await.unwrap().create("/file", Attributes::new(0o644, 0, 0)).await.unwrap();
         file.write_at(0, &[7; 10_000]).await.and(file.close().await).unwrap();
-        daos::copy::between(&source, b"/file", &into, b"/file", CopyOptions::default(), |_| {})
+        between_with(&source, b"/file", &into, b"/file", CopyOptions::default(), Trust::Untrusted, |_| {})
             .await
             .unwrap();
         assert!(into.mount().await.unwrap().read_file("/file").await.unwrap() == [7; 10_000]);
