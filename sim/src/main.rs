@@ -59,7 +59,7 @@ struct Arguments {
     /// Simulates mounts with leases instead. With --scale: measures one stream and one folder with so many targets.
     #[arg(long, conflicts_with_all = ["cluster", "rd_fac"])]
     mounts: bool,
-    /// Simulates libraries, mounts and old clients that write, cut and remove the same files instead.
+    /// Simulates libraries and mounts that write, cut and remove the same files instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "accounting", "filling", "rogue", "disks", "scale"])]
     sharing: bool,
     /// Simulates changes, rollbacks, streams and a mirror beside a writer instead.

@@ -341,7 +341,7 @@ impl Fabric for SimFabric {
     }
 
     fn prefers_batches(&self, _peer: PeerId) -> bool {
-        self.world.nodes.borrow()[self.state.node as usize].knows_batches.get()
+        true
     }
 
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {

@@ -36,8 +36,6 @@ pub(crate) struct NodeState {
     lives: Cell<u64>,
     /// It has the key of an engine.
     pub is_engine: Cell<bool>,
-    /// See [`Node::set_batches`].
-    pub knows_batches: Cell<bool>,
     /// User ID, primary group and all groups of its process.
     pub account: RefCell<(u32, u32, Vec<u32>)>,
     /// How many of the next bulk transfers to it are damaged.
@@ -61,7 +59,6 @@ impl NodeState {
             life: RefCell::default(),
             lives: Cell::new(0),
             is_engine: Cell::new(false),
-            knows_batches: Cell::new(true),
             account: RefCell::new((1000, 1000, Vec::new())),
             transfers_to_damage: Cell::new(0),
             link: Default::default(),
@@ -112,11 +109,6 @@ impl Node {
     /// Others see its process as this user from now on, instead of user 1000 in group 1000.
     pub fn log_in(&self, uid: u32, gid: u32, groups: &[u32]) {
         self.state.account.replace((uid, gid, groups.to_vec()));
-    }
-
-    /// Without batches its endpoints are those of release 0.3.0: they offer none, and take one for garbage. Call it before they connect.
-    pub fn set_batches(&self, knows_batches: bool) {
-        self.state.knows_batches.set(knows_batches);
     }
 
     /// The bytes of all exposures that it has asked for.

@@ -46,8 +46,6 @@ use crate::{Clock, Defect, Env, Fabric, FabricError, Time};
 
 /// A message that leaves at once overtakes those that are gathered.
 const OVERTAKEN_BATCH: Defect = Defect::Named("overtaken-batch");
-/// A peer gets batches although it has not offered to take them.
-const UNASKED_BATCH: Defect = Defect::Named("unasked-batch");
 
 /// The time in a stalled batch counts against a call.
 const EXPIRED_DRAFT: Defect = Defect::Named("expired-draft");
@@ -138,8 +136,7 @@ impl<E: Env> Inner<E> {
     /// Whether a message shows that batches may be sent to its sender.
     #[inline]
     pub(super) fn is_offer(&self, peer: &Peer, header: &Header) -> bool {
-        (header.offers_batches() || self.env.has_defect(UNASKED_BATCH))
-            && self.env.fabric().prefers_batches(peer.id)
+        header.offers_batches() && self.env.fabric().prefers_batches(peer.id)
     }
 
     /// Keeps a message for a batch, to a peer that takes batches. If this returns false, the caller sends the message.

@@ -48,8 +48,8 @@ pub(super) enum Way {
 pub(super) struct Client {
     scene: Rc<Scene>,
     way: Way,
-    /// It takes the paths of feature level 2, and makes files that do not widen.
-    is_old: bool,
+    /// Its files have a fixed class and do not widen, as in many stored file systems.
+    makes_fixed_files: bool,
     pub(super) life: Cell<u64>,
     pub(super) has_ended: Cell<bool>,
     /// Tasks that have a file open, or are opening one.
@@ -61,11 +61,11 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(scene: &Rc<Scene>, way: Way, is_old: bool) -> Rc<Self> {
+    pub(super) fn new(scene: &Rc<Scene>, way: Way, makes_fixed_files: bool) -> Rc<Self> {
         Rc::new(Self {
             scene: scene.clone(),
             way,
-            is_old,
+            makes_fixed_files,
             life: Cell::new(scene.model.next()),
             has_ended: Cell::new(false),
             opens: Cell::new(0),
@@ -76,7 +76,7 @@ impl Client {
 
     /// A new process of the same kind.
     pub(super) fn successor(&self) -> Rc<Self> {
-        Self::new(&self.scene, self.way, self.is_old)
+        Self::new(&self.scene, self.way, self.makes_fixed_files)
     }
 
     fn has_young_open(&self) -> bool {
@@ -121,11 +121,8 @@ impl Client {
 
     async fn work(&self, env: &SimEnv, door: &Door) -> Result<(), FsError> {
         let objects: Container<SimEnv> = door.objects(env).await?;
-        if self.is_old {
-            objects.handle().objects().take_long_ways();
-        }
         let files: Files = Door::files(env, &objects).await?;
-        let class = self.is_old.then(|| class::fixed(files.superblock().options.file_class));
+        let class = self.makes_fixed_files.then(|| class::fixed(files.superblock().options.file_class));
         let access = match self.way {
             Way::Library => Access::of_library(files).await?,
             way => Access::of_mount(mount(files, way == Way::WriteBack)).await?,
@@ -163,9 +160,8 @@ impl Task<'_> {
     }
 
     fn log(&self, line: impl FnOnce() -> String) {
-        let Client { way, is_old, scene, .. } = self.client;
-        let (life, old) = (self.author.life, if *is_old { "old " } else { "" });
-        self.model().log(|| format!("life {life} ({old}{way:?}) at {:?}: {}", scene.sim.elapsed(), line()));
+        let (Client { way, scene, .. }, life) = (self.client, self.author.life);
+        self.model().log(|| format!("life {life} ({way:?}) at {:?}: {}", scene.sim.elapsed(), line()));
     }
 
     fn below(&self, bound: u64) -> u64 {
@@ -290,10 +286,7 @@ impl Task<'_> {
             return used.and(files.sync().await.map(drop));
         }
         self.log(|| format!("closes {}", scene.file(object).name()));
-        scene.file(object).old_closers.extend(self.client.is_old.then_some(self.author.life));
-        let closed = visit.handle.close().await;
-        scene.file(object).note_closed(self.author.life);
-        used.and(closed)?;
+        used.and(visit.handle.close().await)?;
         self.log(|| format!("has closed {}", scene.file(object).name()));
         visit
             .deferred
@@ -405,9 +398,7 @@ impl Task<'_> {
         let range: Range<u64> = offset..offset + data.len() as u64;
         let number = self.begin(visit, Effect::Write(range, value));
         visit.handle.write(offset, &data).await?;
-        let may_be_missed = self.file(visit).old_closers.iter().any(|life| *life != self.author.life);
-        self.file(visit).may_leak |= may_be_missed;
-        match self.client.may_be_forgotten.get() || may_be_missed {
+        match self.client.may_be_forgotten.get() {
             true => visit.deferred.borrow_mut().push(number),
             false => self.succeed(visit, number),
         }

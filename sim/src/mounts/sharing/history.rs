@@ -77,15 +77,13 @@ pub(super) struct History {
     pub(super) removed: u64,
     /// A client whose use a crash may have forgotten has written to it. Bytes that it wrote after the removal stay.
     pub(super) may_leak: bool,
-    /// The lives of old clients that are closing it. They can miss a writer that comes and goes without a close.
-    pub(super) old_closers: Vec<u64>,
 }
 
 impl History {
     pub(super) fn new(name: String) -> Self {
         let author = Author { life: 0, writes_back: false };
         let empty = Change { effect: Effect::Cut(0), author, begun: 0, returned: 0, safe: 0, is_seen: false };
-        Self { name, changes: vec![empty], removed: NEVER, may_leak: false, old_closers: Vec::new() }
+        Self { name, changes: vec![empty], removed: NEVER, may_leak: false }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -127,13 +125,6 @@ impl History {
         };
         self.check_size(model, range.start..=range.start, self.changes[number].begun);
         self.changes[number].effect = Effect::Write(range, value);
-    }
-
-    /// A close has returned. Another task of the same life may still be closing.
-    pub(super) fn note_closed(&mut self, life: u64) {
-        if let Some(own) = self.old_closers.iter().position(|other| *other == life) {
-            self.old_closers.swap_remove(own);
-        }
     }
 
     /// Whether this life has a change under way.

@@ -1,4 +1,4 @@
-//! Libraries, mounts and old clients on the same few files. They write, cut, append, rename and remove. Clients idle, freeze and die.
+//! Libraries and mounts on the same few files. They write, cut, append, rename and remove. Clients idle, freeze and die.
 //! Engines crash and stop in order.
 //!
 //! `client` has the work, `access` the calls, `history` the rules, and `audit` the end of a run.
@@ -131,15 +131,9 @@ impl Cast<'_> {
             Ok(())
         })?;
         let any = [Way::Library, Way::Mount, Way::WriteBack][sim.choose(3) as usize];
-        let cast = [
-            (Way::Library, false),
-            (Way::Library, false),
-            (Way::Library, true),
-            (Way::Mount, false),
-            (Way::WriteBack, false),
-        ];
-        for (way, is_old) in cast.into_iter().chain([(any, true)]) {
-            let (node, client) = (sim.add_node(1), Client::new(&scene, way, is_old));
+        let cast = [Way::Library, Way::Library, Way::Library, Way::Mount, Way::WriteBack];
+        for (way, makes_fixed_files) in cast.map(|way| (way, false)).into_iter().chain([(any, true)]) {
+            let (node, client) = (sim.add_node(1), Client::new(&scene, way, makes_fixed_files));
             self.start(&node, &client);
             self.clients.push((node, client));
         }

@@ -20,7 +20,6 @@ use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
 use crate::{ECHO, Echo, World, request, seal, world};
 
 const OVERTAKEN_BATCH: Defect = Defect::Named("overtaken-batch");
-const UNASKED_BATCH: Defect = Defect::Named("unasked-batch");
 
 const SLOW: Opcode = Opcode::new(9, 1);
 const RECORD: Opcode = Opcode::new(10, 0);
@@ -242,38 +241,6 @@ fn keeps_order(seed: u64, defect: Option<Defect>) -> bool {
 fn messages_of_all_sizes_keep_their_order() {
     assert!((0..10).all(|seed| keeps_order(seed, None)));
     assert!(!keeps_order(1, Some(OVERTAKEN_BATCH)));
-}
-
-/// The calls of a burst that an old engine answers, after it has replaced a new one at the same address.
-fn answered_by_an_old_engine(defect: Option<Defect>) -> usize {
-    let sim = Simulation::new(1, Config::default());
-    defect.into_iter().for_each(|defect| sim.plant(defect));
-    let (engine, node) = (sim.add_node(1), sim.add_node(1));
-    let burst = || {
-        let address = engine.address(0);
-        sim.block_on(&node, |env| async { Client::connect(env, address).await.burst(20).await }).unwrap()
-    };
-    let new = serve(&engine);
-    assert_eq!(burst(), 20);
-    assert!(new.batch_counters().batches_received.get() > 0);
-    engine.kill(Loss::Process);
-    engine.restart();
-    engine.set_batches(false);
-    let old = serve(&engine);
-    let answered = burst();
-    assert_eq!(old.counters().malformed_magic.get() == 0, answered == 20);
-    answered
-}
-
-#[test]
-fn old_peers_get_single_messages() {
-    assert_eq!([None, Some(UNASKED_BATCH)].map(answered_by_an_old_engine), [20, 1]);
-
-    let World { sim, engine, client, endpoint, .. } = world(2, EndpointConfig::default());
-    client.set_batches(false);
-    let address = engine.address(0);
-    let answered = sim.block_on(&client, |env| async { Client::connect(env, address).await.burst(20).await });
-    assert_eq!((answered.unwrap(), endpoint.batch_counters().batches_sent.get()), (20, 0));
 }
 
 #[test]
