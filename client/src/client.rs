@@ -199,13 +199,10 @@ impl<E: Env> Client<E> {
         Ok(self.service.pool_properties(name(pool)?).await?)
     }
 
-    /// The properties of a pool that has its own redundancy. `None` for any other, as are all pools of release 0.1.0.
+    /// The properties of a pool that has its own redundancy. `None` for any other.
     #[boxed]
     pub async fn pool_redundancy(&self, pool: &str) -> Result<Option<PoolProperties>, DaosError> {
-        match self.pool_properties(pool).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => Ok(None),
-            properties => Ok(Some(properties?).filter(|properties| properties.has_own_redundancy)),
-        }
+        Ok(Some(self.pool_properties(pool).await?).filter(|properties| properties.has_own_redundancy))
     }
 
     /// Changes a property of a pool while it serves, and returns all. Replicas are added or removed in the background. Unless forced, a

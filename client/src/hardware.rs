@@ -7,10 +7,10 @@ use uuid::Uuid;
 use crate::{Client, DaosError};
 
 impl<E: Env> Client<E> {
-    /// What an engine that has joined knows of its own health. `None`: it or the leader runs a release before 0.3.0.
+    /// What an engine that has joined knows of its own health. `None`: it does not know its hardware.
     pub async fn vitals(&self, rank: u32) -> Result<Option<Vitals>, DaosError> {
         match self.service.vitals(rank).await {
-            Err(error) if matches!(error.status(), Status::NO_SUCH_PROCEDURE | Status::INVALID) => Ok(None),
+            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(None),
             vitals => Ok(Some(vitals?)),
         }
     }

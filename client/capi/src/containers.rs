@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos::{Capabilities, Container as Open, ContainerInfo, Epoch, Evicts, OpenMode, OpenOptions};
+use daos::{Capabilities, Container as Open, Epoch, Evicts, OpenMode, OpenOptions};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -81,20 +81,9 @@ struct Info {
     modified: u64,
 }
 
-/// What engines of release 0.2.0 tell. They keep no times.
-async fn info_without_times(container: &Open) -> Result<ContainerInfo, Fault> {
-    let reply = container.handle().query().await.map_err(Fault::of)?;
-    let last_snapshot = container.snapshots().await?.last().copied().unwrap_or(Epoch::ZERO);
-    let (opened, modified) = (Epoch::ZERO, Epoch::ZERO);
-    Ok(ContainerInfo { handles: reply.handles, snapshots: reply.snapshots, last_snapshot, opened, modified })
-}
-
 async fn fill(info: &Out<Info>, container: &Open) -> Result<(), Fault> {
     if info.is_wanted() {
-        let told = match container.handle().info().await.map_err(Fault::of)? {
-            Some(told) => told,
-            None => info_without_times(container).await?,
-        };
+        let told = container.handle().info().await.map_err(Fault::of)?;
         info.set(Info {
             uuid: container.handle().container().into_bytes(),
             last_snapshot: told.last_snapshot.0,

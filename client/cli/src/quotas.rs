@@ -123,10 +123,6 @@ async fn with_budgets(client: &Client, pool: &str, quotas: &[QuotaUse]) -> Resul
     let is_user =
         |subject: &QuotaSubject| matches!(subject, QuotaSubject::User(_) | QuotaSubject::DefaultUser);
     let users: Vec<_> = quotas.iter().map(|quota| quota.subject).filter(is_user).collect();
-    let amounts = match client.pool_metadata_budgets(pool, &users).await {
-        // The leader's release has no budgets.
-        Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => Vec::new(),
-        amounts => amounts?,
-    };
+    let amounts = client.pool_metadata_budgets(pool, &users).await?;
     Ok(shown(pool, quotas, &users.into_iter().zip(amounts).collect()))
 }

@@ -27,10 +27,8 @@ pub fn residents(mount: &Mount) -> Result<Vec<u32>, Failure> {
 /// Also refuses one whose owner or label a stranger has chosen.
 pub async fn check_owner(container: &Container, mount: &Mount) -> Result<(), Failure> {
     let (Some(resident), handle) = (mount.residents.first(), container.handle()) else { return Ok(()) };
-    let (owner, stranger) = match handle.origin().await.map_err(DaosError::from)? {
-        Some(origin) => (origin.owner, origin.stranger),
-        None => (handle.query().await.map_err(DaosError::from)?.owner.uid, None),
-    };
+    let origin = handle.origin().await.map_err(DaosError::from)?;
+    let (owner, stranger) = (origin.owner, origin.stranger);
     let mut remedy = "mount it with -o nohome".to_owned();
     let reason = match (owner, stranger) {
         (_, Some(stranger)) if owner == 0 || mount.residents.contains(&owner) => {

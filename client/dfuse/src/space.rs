@@ -74,7 +74,7 @@ impl Meter {
             return fullest;
         }
         let Ok(info) = self.container.handle().info().await else { return 0 };
-        let has_other_handles = info.is_some_and(|info| info.handles > 1);
+        let has_other_handles = info.handles > 1;
         let sure = |(free, has_other_containers): (u64, bool)| match has_other_containers || has_other_handles
         {
             true => free.saturating_sub(CONTESTED_BYTES),

@@ -106,7 +106,7 @@ fn remedy(status: Status) -> Option<&'static str> {
         }
         Status::BAD_PROTOCOL => "use programs of the engine's version",
         Status::NO_SUCH_PROCEDURE => {
-            "a new engine has to be formatted first, with dmg storage format; otherwise use programs of its version"
+            "a new engine has to be formatted first, with dmg storage format; otherwise this program is newer than the engines: upgrade the engines first"
         }
         Status::INTERRUPTED => "nothing is committed: run the command again",
         _ => return None,

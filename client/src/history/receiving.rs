@@ -296,10 +296,7 @@ impl<E: Env> Claim<E> {
     }
 
     pub(super) async fn store(&mut self) -> Result<(), DaosError> {
-        // A system of feature level 1 would give the appendix to clients that refuse it.
-        let own = self.container.handle().snapshot_identity(self.state.shown, false).await?;
-        self.state.kept =
-            if own == SnapshotIdentity::Unknown { control::encode(&self.kept) } else { self.kept.encode() };
+        self.state.kept = self.kept.encode();
         Ok(self.container.handle().copy_set(Some(self.state.clone())).await?)
     }
 

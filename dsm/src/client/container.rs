@@ -27,7 +27,6 @@ use crate::{
             SetOwner, SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest, SwapAcl,
         },
         handles::{ContainerInfo, OpenMode, Origin},
-        history::CopyState,
         module,
     },
 };
@@ -126,7 +125,7 @@ impl<E: Env> ContainerHandle<E> {
         let OpenOptions { capabilities, hold, shared } = options;
         let request = ContainerOpen { pool_handle: pool.handle(), container, capabilities, hold, shared };
         let opened = async {
-            let opened = match opening {
+            let (opened, levels): (ContainerOpened, Option<Levels>) = match opening {
                 Opening::WithMode(mode) => {
                     pool.call_with(handle, module::CONTAINER, container::OPEN_WITH_MODE, &(&request, mode))
                         .await
@@ -138,14 +137,7 @@ impl<E: Env> ContainerHandle<E> {
                 Opening::Plain => {
                     pool.call_with(handle, module::CONTAINER, container::OPEN_LEVELLED, &request).await
                 }
-            };
-            let (opened, levels): (ContainerOpened, Option<Levels>) = match opened {
-                // Engines of release 0.1.0.
-                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE && opening == Opening::Plain => {
-                    (pool.call_with(handle, module::CONTAINER, container::OPEN, &request).await?, None)
-                }
-                opened => opened?,
-            };
+            }?;
             if levels.is_some_and(|levels| !pool.map().has_level(levels.of(0))) {
                 pool.refresh_map().await?;
             }
@@ -288,15 +280,9 @@ impl<E: Env> ContainerHandle<E> {
         self.ask(ContainerQuery { space: true }).await
     }
 
-    /// That space alone, with the history counted now, as far as two seconds allow. Needs permission `w`. With engines of release 0.2.0 it
-    /// has their last count.
+    /// That space alone, with the history counted now, as far as two seconds allow. Needs permission `w`.
     pub async fn recount(&self) -> Result<ContainerSpace, DsmError> {
-        match self.call(container::RECOUNT, &()).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
-                Ok(self.query_with_space().await?.space.unwrap_or_default())
-            }
-            space => space,
-        }
+        self.call(container::RECOUNT, &()).await
     }
 
     async fn ask(&self, query: ContainerQuery) -> Result<ContainerQueryReply, DsmError> {
@@ -427,20 +413,17 @@ impl<E: Env> ContainerHandle<E> {
 
     /// The same for a user who may change the list, and so could grant themselves `a`.
     pub async fn acl_to_edit(&self) -> Result<Ownership, DsmError> {
-        match self.call_if_known(container::ACL_TO_EDIT, &()).await? {
-            None => self.get_acl().await,
-            Some(answer) => Ok(answer),
-        }
+        self.call(container::ACL_TO_EDIT, &()).await
     }
 
-    /// Counts and times. `None` until all engines have feature level 2.
-    pub async fn info(&self) -> Result<Option<ContainerInfo>, DsmError> {
-        self.call_if_known(container::INFO, &()).await
+    /// Counts and times.
+    pub async fn info(&self) -> Result<ContainerInfo, DsmError> {
+        self.call(container::INFO, &()).await
     }
 
-    /// The owner, and the stranger who has chosen owner or label. `None` until all engines have feature level 3.
-    pub async fn origin(&self) -> Result<Option<Origin>, DsmError> {
-        self.call_if_known(container::ORIGIN, &()).await
+    /// The owner, and the stranger who has chosen owner or label.
+    pub async fn origin(&self) -> Result<Origin, DsmError> {
+        self.call(container::ORIGIN, &()).await
     }
 
     /// Replaces the access control list.
@@ -449,16 +432,10 @@ impl<E: Env> ContainerHandle<E> {
         self.change(container::SET_ACL, request, &SetAcl { acl, request }).await
     }
 
-    /// The same if the list is still `before`. False: nothing was changed. An engine of release 0.2.0 replaces any list.
+    /// The same if the list is still `before`. False: nothing was changed.
     pub async fn swap_acl(&self, before: Acl, acl: Acl) -> Result<bool, DsmError> {
         let swap = SwapAcl { before, acl, request: self.0.pool.new_request() };
-        match self.change(container::SWAP_ACL, swap.request, &swap).await {
-            // That release wants permission `w` for every procedure that it does not know.
-            Err(error) if matches!(error.status(), Status::NO_SUCH_PROCEDURE | Status::NOT_PERMITTED) => {
-                self.set_acl(swap.acl).await.map(|()| true)
-            }
-            swapped => swapped,
-        }
+        self.change(container::SWAP_ACL, swap.request, &swap).await
     }
 
     /// Changes the owning user, group or both, and returns the new owner. Needs permission `o`.
@@ -469,7 +446,7 @@ impl<E: Env> ContainerHandle<E> {
 
     /// Whether S3 gateways serve the container.
     pub async fn is_exported(&self) -> Result<bool, DsmError> {
-        Ok(self.call_if_known(container::EXPORT, &None::<bool>).await?.unwrap_or(false))
+        self.call(container::EXPORT, &None::<bool>).await
     }
 
     /// Has S3 gateways serve the container, or ends that. Needs permission `A`.
@@ -543,28 +520,6 @@ impl<E: Env> ContainerHandle<E> {
     ) -> Result<Answer, DsmError> {
         let call = self.0.pool.call_with(self.0.handle, module::CONTAINER, procedure, request);
         self.keeping_pool_handle(pin!(call)).await
-    }
-
-    /// The same with a procedure that release 0.2.0 lacks. `None`: the leader does not know it.
-    async fn call_if_known<Request: Serialize, Answer: DeserializeOwned>(
-        &self,
-        procedure: u8,
-        request: &Request,
-    ) -> Result<Option<Answer>, DsmError> {
-        let error = match self.call(procedure, request).await {
-            Ok(answer) => return Ok(Some(answer)),
-            Err(error) => error,
-        };
-        // That release wants permission `w` for every procedure that it does not know. Later ones want none for this one.
-        let is_old = async || {
-            let copy = self.call::<_, Option<CopyState>>(container::COPY_GET_WHOLE, &()).await;
-            copy.is_err_and(|error| error.status() == Status::NOT_PERMITTED)
-        };
-        match error.status() {
-            Status::NO_SUCH_PROCEDURE => Ok(None),
-            Status::NOT_PERMITTED if Box::pin(is_old()).await => Ok(None),
-            _ => Err(error),
-        }
     }
 
     /// Awaits a call, and uses the pool handle after each lost connection. The service would evict it, unless this handle was opened

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use daos_xstream::{
     Address, Clock, Env, boxed,
-    rpc::{Call, Opcode, Status},
+    rpc::{Call, Opcode},
 };
 
 use super::{Caller, DsmError, PoolHandle, new_uuid};
@@ -68,17 +68,6 @@ fn with_later_ones(
     (properties, engine_timeout_seconds, resync_rate): (SystemProperties, Option<u64>, Option<u64>),
 ) -> SystemProperties {
     SystemProperties { engine_timeout_seconds, resync_rate, ..properties }
-}
-
-/// Says what to do about a leader that lacks a procedure.
-fn if_too_old(error: DsmError) -> DsmError {
-    match error.status() {
-        status @ Status::NO_SUCH_PROCEDURE => DsmError::Refused {
-            status,
-            message: "the leader runs an older release; upgrade all engines first".to_owned(),
-        },
-        _ => error,
-    }
 }
 
 impl<E: Env> Service<E> {
@@ -161,23 +150,15 @@ impl<E: Env> Service<E> {
     /// How a pool divides its space between the tiers.
     pub async fn pool_tiers(&self, pool: Name) -> Result<Tiers, DsmError> {
         let request = PoolLookup { pool, identity: self.identity() };
-        match self.call(module::MANAGEMENT, management::POOL_TIERS, &request).await {
-            // Engines of release 0.1.0 have no other kind.
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(Tiers::Fixed),
-            tiers => tiers,
-        }
+        self.call(module::MANAGEMENT, management::POOL_TIERS, &request).await
     }
 
-    /// The page caches of the targets that answer. Engines of release 0.1.0 have none.
+    /// The page caches of the targets that answer.
     pub async fn cache_query(&self) -> Result<Vec<TargetCache>, DsmError> {
         let (mut caches, mut from) = (Vec::new(), None);
         loop {
             let request = CacheQuery { identity: self.identity(), from };
-            let list: CacheList = match self.call(module::MANAGEMENT, management::CACHE_QUERY, &request).await
-            {
-                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => return Ok(caches),
-                list => list?,
-            };
+            let list: CacheList = self.call(module::MANAGEMENT, management::CACHE_QUERY, &request).await?;
             caches.extend(list.caches);
             if list.next <= from {
                 return Ok(caches);
@@ -227,17 +208,14 @@ impl<E: Env> Service<E> {
         }
     }
 
-    /// The fault domains of a pool. With engines that lack the procedure, each engine is one.
+    /// The fault domains of a pool.
     pub async fn pool_fault_domains(&self, pool: Name) -> Result<FaultDomains, DsmError> {
         let mut all = FaultDomains::default();
         loop {
             let known = all.shared.len();
             let request = VpoolQuery { pool: pool.clone(), identity: self.identity(), skip: known as u32 };
             let (page, more): (FaultDomains, bool) =
-                match self.call(module::MANAGEMENT, management::POOL_FAULT_DOMAINS, &request).await {
-                    Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => return Ok(all),
-                    page => page?,
-                };
+                self.call(module::MANAGEMENT, management::POOL_FAULT_DOMAINS, &request).await?;
             all.shared.extend(page.shared);
             all.encoded_may_fail = page.encoded_may_fail;
             if !more || all.shared.len() == known {
@@ -255,24 +233,13 @@ impl<E: Env> Service<E> {
     /// The properties of the system.
     pub async fn system_properties(&self) -> Result<SystemProperties, DsmError> {
         let request = PropertiesRequest { identity: self.identity(), change: None };
-        match self.call(module::MANAGEMENT, management::ALL_PROPERTIES, &request).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
-                self.call(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
-            }
-            all => all.map(with_later_ones),
-        }
+        self.call(module::MANAGEMENT, management::ALL_PROPERTIES, &request).await.map(with_later_ones)
     }
 
     /// Changes a property of the system, and returns all.
     pub async fn system_set_property(&self, change: SystemProperty) -> Result<SystemProperties, DsmError> {
         let request = PropertiesRequest { identity: self.identity(), change: Some(change) };
-        let is_old = matches!(change, SystemProperty::RepairDelaySeconds(_));
-        match self.change(module::MANAGEMENT, management::ALL_PROPERTIES, &request).await {
-            Err(error) if is_old && error.status() == Status::NO_SUCH_PROCEDURE => {
-                self.change(module::MANAGEMENT, management::SYSTEM_PROPERTIES, &request).await
-            }
-            all => all.map(with_later_ones).map_err(if_too_old),
-        }
+        self.change(module::MANAGEMENT, management::ALL_PROPERTIES, &request).await.map(with_later_ones)
     }
 
     /// Destroys a pool with all it holds; refused while somebody is connected, unless forced.
@@ -370,7 +337,7 @@ impl<E: Env> Service<E> {
     /// Takes an engine out for good that is drained or given up.
     pub async fn members_remove(&self, rank: u32) -> Result<(), DsmError> {
         let request = MembersReplace { identity: self.identity(), rank };
-        self.change(module::MANAGEMENT, management::MEMBERS_REMOVE, &request).await.map_err(if_too_old)
+        self.change(module::MANAGEMENT, management::MEMBERS_REMOVE, &request).await
     }
 
     /// The removed ranks, in order.
@@ -438,7 +405,7 @@ impl<E: Env> Service<E> {
         self.pages(management::FINDINGS, |known| Some(known.len() as u64)).await
     }
 
-    /// All pages of a list, which is empty on engines that lack the procedure.
+    /// All pages of a list.
     async fn pages<T: serde::de::DeserializeOwned>(
         &self,
         procedure: u8,
@@ -447,11 +414,7 @@ impl<E: Env> Service<E> {
         let mut all = Vec::new();
         loop {
             let request = EventsRequest { identity: self.identity(), after: after(&all) };
-            let (some, more): (Vec<T>, bool) = match self.call(module::MANAGEMENT, procedure, &request).await
-            {
-                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => return Ok(all),
-                page => page?,
-            };
+            let (some, more): (Vec<T>, bool) = self.call(module::MANAGEMENT, procedure, &request).await?;
             let is_last = !more || some.is_empty();
             all.extend(some);
             if is_last {

@@ -115,16 +115,12 @@ pub struct ObjectIo<E: Env> {
 #[derive(Default)]
 struct Shared {
     ways: Ways,
-    /// A vpool has served a request that needs feature level 3. A system never goes back.
-    has_level_3: Cell<bool>,
     /// Memory for bodies.
     scratch: RefCell<Vec<Vec<u8>>>,
     /// A connection was lost: the service may think that the handle's owner is gone.
     lost: Cell<bool>,
     /// The numbers of changes that must not be made twice.
     calls: Calls,
-    /// Until when the system is taken to work below feature level 3.
-    old_until: Cell<daos_xstream::Time>,
 }
 
 /// The bytes of a buffer as an extent at `offset`, or as a value if there is no offset.

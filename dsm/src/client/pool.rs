@@ -4,7 +4,7 @@ use std::{any::Any, cell::RefCell, rc::Rc, time::Duration};
 
 use daos_xstream::{
     Address, Env, boxed,
-    rpc::{Call, Opcode, Status},
+    rpc::{Call, Opcode},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -20,7 +20,7 @@ use crate::{
             ContainerList, ContainerListRequest, ContainerLookup, ContainerProperties, Label, Name,
             PoolConnect, PoolConnected, PoolQuery, PoolQueryReply, SetAcl, SwapAcl,
         },
-        handles::{Evicts, OpenMode},
+        handles::OpenMode,
         module, pool,
         quotas::{QuotaPage, QuotaUse},
         space::{EXACT_VPOOLS_MAX, PoolSpace, SpaceRequest},
@@ -132,16 +132,8 @@ impl<E: Env> PoolHandle<E> {
     #[boxed]
     pub async fn query(&self, space: bool) -> Result<PoolQueryReply, DsmError> {
         let request = PoolQuery { map_version: self.map().version(), space };
-        let mut procedure = if space { pool::QUERY_SPACE } else { pool::QUERY };
-        let reply: PoolQueryReply = loop {
-            match self.call(module::POOL, procedure, &request).await {
-                // Engines of release 0.2.0.
-                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE && procedure != pool::QUERY => {
-                    procedure = pool::QUERY;
-                }
-                reply => break reply?,
-            }
-        };
+        let procedure = if space { pool::QUERY_SPACE } else { pool::QUERY };
+        let reply: PoolQueryReply = self.call(module::POOL, procedure, &request).await?;
         // Another answer may have come meanwhile. The map of another pool fails to apply.
         if reply.map.version > self.map().version() || reply.map.pool != self.map().pool() {
             let mut map = (*self.map()).clone();
@@ -152,30 +144,23 @@ impl<E: Env> PoolHandle<E> {
         Ok(reply)
     }
 
-    /// A summary of the pool's space that is at most `age_max` old. `None`: the leader does not offer that, or the pool has so few
-    /// vpools that [`query`](Self::query) is as cheap.
+    /// A summary of the pool's space that is at most `age_max` old. `None`: the pool has so few vpools that
+    /// [`query`](Self::query) is as cheap.
     #[boxed]
     pub async fn space(&self, age_max: Duration) -> Result<Option<PoolSpace>, DsmError> {
         if self.map().targets().len() <= EXACT_VPOOLS_MAX {
             return Ok(None);
         }
         let request = SpaceRequest { age_ms_max: u32::try_from(age_max.as_millis()).unwrap_or(u32::MAX) };
-        match self.call(module::POOL, pool::SPACE, &request).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => Ok(None),
-            space => space.map(Some),
-        }
+        self.call(module::POOL, pool::SPACE, &request).await.map(Some)
     }
 
     /// Use and hard quotas of the handle's user, then of the user's groups and containers that have one.
-    /// Empty until all engines have a release with hard quotas.
     pub async fn quotas(&self) -> Result<Vec<QuotaUse>, DsmError> {
         let mut all: Vec<QuotaUse> = Vec::new();
         loop {
             let after = all.last().map(|last| last.subject);
-            let (some, more): QuotaPage = match self.call(module::POOL, pool::QUOTAS, &after).await {
-                Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => return Ok(all),
-                page => page?,
-            };
+            let (some, more): QuotaPage = self.call(module::POOL, pool::QUOTAS, &after).await?;
             let is_last = !more || some.is_empty();
             all.extend(some);
             if is_last {
@@ -195,15 +180,10 @@ impl<E: Env> PoolHandle<E> {
         self.change(self.0.handle, (module::POOL, pool::SET_ACL), request, &SetAcl { acl, request }).await
     }
 
-    /// The same if the list is still `before`. False: nothing was changed. An engine of release 0.2.0 replaces any list.
+    /// The same if the list is still `before`. False: nothing was changed.
     pub async fn swap_acl(&self, before: Acl, acl: Acl) -> Result<bool, DsmError> {
         let swap = SwapAcl { before, acl, request: self.new_request() };
-        match self.change(self.0.handle, (module::POOL, pool::SWAP_ACL), swap.request, &swap).await {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
-                self.set_acl(swap.acl).await.map(|()| true)
-            }
-            swapped => swapped,
-        }
+        self.change(self.0.handle, (module::POOL, pool::SWAP_ACL), swap.request, &swap).await
     }
 
     /// Sets attributes of the pool, or removes those whose value is `None`.
@@ -244,15 +224,8 @@ impl<E: Env> PoolHandle<E> {
     ) -> Result<Uuid, DsmError> {
         let uuid = new_uuid(self.0.caller.env());
         let request = ContainerCreate { uuid, label, properties, acl, request: self.new_request() };
-        let create = async |procedure| {
-            self.change(self.0.handle, (module::CONTAINER, procedure), request.request, &request).await
-        };
-        match create(container::CREATE_LEVELLED).await {
-            // Engines of release 0.1.0.
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => create(container::CREATE).await,
-            created => created,
-        }
-        .map(|()| uuid)
+        let procedure = (module::CONTAINER, container::CREATE_LEVELLED);
+        self.change(self.0.handle, procedure, request.request, &request).await.map(|()| uuid)
     }
 
     /// Destroys a container with all it holds; refused while somebody has it open, unless forced.
@@ -278,20 +251,14 @@ impl<E: Env> PoolHandle<E> {
         ContainerHandle::open(self.clone(), container, options, Opening::Plain).await
     }
 
-    /// The same by the rules of DAOS. Until all engines have feature level 2 it is a plain open, which can neither exclude nor evict.
+    /// Opens a container by the rules of DAOS: `mode` may exclude or evict other handles.
     pub async fn container_open_with(
         &self,
         container: Name,
         options: OpenOptions,
         mode: OpenMode,
     ) -> Result<ContainerHandle<E>, DsmError> {
-        let is_plain = !mode.is_exclusive && mode.evicts == Evicts::None;
-        match ContainerHandle::open(self.clone(), container.clone(), options, Opening::WithMode(mode)).await {
-            Err(error) if is_plain && error.status() == Status::NO_SUCH_PROCEDURE => {
-                self.container_open(container, options).await
-            }
-            opened => opened,
-        }
+        ContainerHandle::open(self.clone(), container, options, Opening::WithMode(mode)).await
     }
 
     /// Opens a container to roll it back, or to receive into it. It has one such handle at a time, and gets no new writer meanwhile.

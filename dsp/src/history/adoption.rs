@@ -105,7 +105,7 @@ impl<E: Env> Fs<Container<E>> {
         };
         let mut transaction = Transaction::new(&arena);
         transaction.at(&found.at, found.stored.same(&ALL), daos_dsr::client::Change::Nothing)?;
-        shared.keep_orphan(&mut transaction, found.inode.object, &found.stored.records()).await?;
+        shared.keep_orphan(&mut transaction, found.inode.object, &found.stored.records())?;
         match transaction.commit(&shared.targets).await {
             // It has a note already, and is being removed or written.
             Err(error)

@@ -28,9 +28,8 @@ const FIRST_BYTES: u64 = 16 << 20;
 const GROWTH: u64 = 4;
 /// A credit for fewer dirty nodes is of no use.
 const NODES_MIN: u64 = 8;
-/// How long a credit that was denied or recalled is not asked for, and one that the system does not offer.
+/// How long a credit that was denied or recalled is not asked for.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-const OFFERED_AGAIN: Duration = Duration::from_secs(60);
 /// How long a holder waits for a larger credit. Meanwhile it hears of no recall.
 const GROWING_MAX: Duration = Duration::from_secs(2);
 /// A credit that has not been used for so long is released.
@@ -143,15 +142,15 @@ impl<E: Env> Inner<E> {
         self.stored.notify_all();
     }
 
-    async fn tell_leader(&self, verb: CreditVerb) -> Result<Option<CreditReply>, DsmError> {
+    async fn tell_leader(&self, verb: CreditVerb) -> Result<CreditReply, DsmError> {
         let request = CreditRequest { number: self.leases.stamp(), verb };
         self.shared.targets.handle().credit(request).await
     }
 
     /// A request that waits for news. A leader with many holders answers at once, so the mount waits instead.
-    async fn poll_leader(&self, verb: CreditVerb) -> Result<Option<CreditReply>, DsmError> {
+    async fn poll_leader(&self, verb: CreditVerb) -> Result<CreditReply, DsmError> {
         let (next, reply) = (self.now() + POLL, self.tell_leader(verb).await);
-        if let Ok(Some(CreditReply { bytes: 1.., is_recalled })) = reply
+        if let Ok(CreditReply { bytes: 1.., is_recalled }) = reply
             && (verb == CreditVerb::Stop || !is_recalled)
         {
             self.env.clock().sleep_until(next).await;
@@ -159,10 +158,10 @@ impl<E: Env> Inner<E> {
         reply
     }
 
-    async fn ask_for_credit(&self) -> Result<Option<CreditReply>, DsmError> {
+    async fn ask_for_credit(&self) -> Result<CreditReply, DsmError> {
         let (credit, least) = (&self.credit, NODES_MIN * self.node_room());
         let reply = self.tell_leader(CreditVerb::Ask { least, wanted: credit.wanted.get() }).await;
-        let bytes = if let Ok(Some(reply)) = &reply { reply.bytes } else { 0 };
+        let bytes = reply.as_ref().map_or(0, |reply| reply.bytes);
         if bytes < credit.wanted.take() {
             credit.asks_from.set(self.now() + ASK_AGAIN);
         }
@@ -176,9 +175,8 @@ impl<E: Env> Inner<E> {
         let credit = &self.credit;
         let mut pause = ASK_AGAIN;
         match self.ask_for_credit().await {
-            Ok(None) => return (Phase::NotOffered, OFFERED_AGAIN),
-            Ok(Some(CreditReply { bytes: 0, .. })) => return (Phase::Absent, pause),
-            Ok(Some(CreditReply { is_recalled: false, .. }))
+            Ok(CreditReply { bytes: 0, .. }) => return (Phase::Absent, pause),
+            Ok(CreditReply { is_recalled: false, .. })
                 if credit.bytes.get() >= NODES_MIN * self.node_room() =>
             {
                 credit.was_granted.set(true);
@@ -189,7 +187,7 @@ impl<E: Env> Inner<E> {
                 }
                 self.drain().await;
             }
-            Ok(Some(_)) | Err(_) => {}
+            _ => {}
         }
         credit.bytes.set(0);
         self.enter(Phase::Releasing);
@@ -221,7 +219,7 @@ impl<E: Env> Inner<E> {
                 },
             };
             match reply {
-                Ok(Some(CreditReply { bytes: 1.., is_recalled: false })) => {}
+                Ok(CreditReply { bytes: 1.., is_recalled: false }) => {}
                 Err(error) if may_pass(&error) => self.pause().await,
                 _ => return true,
             }
@@ -235,10 +233,7 @@ impl<E: Env> Inner<E> {
         self.enter(Phase::Draining);
         let keep_telling = async {
             loop {
-                if !matches!(
-                    self.poll_leader(CreditVerb::Stop).await,
-                    Ok(Some(CreditReply { bytes: 1.., .. }))
-                ) {
+                if !matches!(self.poll_leader(CreditVerb::Stop).await, Ok(CreditReply { bytes: 1.., .. })) {
                     self.pause().await;
                 }
             }

@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bumpalo::Bump;
+use daos_dsm::rpc::object::flags;
 use daos_dsr::client::{Array, Change, Container, DsrError, TargetObjects};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Defect, Env, boxed, join_all};
@@ -275,8 +276,8 @@ impl<E: Env> Purge<E> {
         let (same, written) = entry.stored.change(akeys_without_data(), &records_of(&fields));
         let mut transaction = Transaction::new(&arena);
         transaction.at(&entry.at, same, Change::Set(&written.records()))?;
-        transaction.add(&alone.step);
-        Ok(transaction.commit_sole(&shared.targets, &[0, alone.flags]).await?)
+        transaction.add(&alone);
+        Ok(transaction.commit_sole(&shared.targets, &[0, flags::UNREAD]).await?)
     }
 
     /// Removes all entries, or none.

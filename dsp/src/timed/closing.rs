@@ -5,7 +5,7 @@
 //! * The mark goes only in a transaction that finds no other use, and the entry as it was before the size was learnt.
 //! * A writer stores its times, or has seen the entry change after its last write. So whoever has learnt a size before that write is refused.
 //! * The array is asked for its size only after no other use was found. A [sole writer](super::remembered) does not ask.
-//! * From feature level 3 on, the mark stays if a use has begun since then. A writer that dies, or drops its handle, stores no times.
+//! * The mark stays if a use has begun since then. A writer that dies, or drops its handle, stores no times.
 
 use daos_dsm::rpc::object::flags;
 use daos_dsr::client::{Change, Condition, Record, Step};
@@ -37,14 +37,6 @@ fn is_used(outcome: &Result<(), FsError>) -> bool {
     matches!(outcome, Err(FsError::Storage(error)) if is_in_use(error))
 }
 
-/// A file had no other use a moment ago.
-pub(crate) struct Alone {
-    /// It is refused if that has changed.
-    pub(crate) step: Step<'static>,
-    /// The flags of that step.
-    pub(crate) flags: u16,
-}
-
 impl<T: Store> Shared<T> {
     fn step_to_be_alone(&self, file: ObjectId, user: u64) -> Result<Step<'static>, FsError> {
         self.step_for_users(file, vec![Condition::Unused(user)], Change::Nothing)
@@ -56,11 +48,11 @@ impl<T: Store> Shared<T> {
     }
 
     /// Fails if a file has any use but that of `user`, or if somebody else is storing its size. Its home notices new uses from now on.
-    pub(crate) async fn check_alone(&self, file: ObjectId, user: u64) -> Result<Alone, FsError> {
+    /// Returns a step that is refused after such a use, if it has the flag [`UNREAD`](flags::UNREAD).
+    pub(crate) async fn check_alone(&self, file: ObjectId, user: u64) -> Result<Step<'static>, FsError> {
         let step = self.step_to_be_alone(file, user)?;
-        let is_noticed = self.targets.has_level_3(step.at).await?;
         self.targets.transact_sole(std::slice::from_ref(&step), &[flags::ARMS]).await?;
-        Ok(Alone { step, flags: if is_noticed { flags::UNREAD } else { 0 } })
+        Ok(step)
     }
 }
 
@@ -152,9 +144,9 @@ impl<T: Store> OpenFile<T> {
                 break;
             }
             let stored = match alone {
-                Some(Alone { step, flags }) => {
+                Some(step) => {
                     let size = inode.size.max(self.array().size(Epoch::MAX).await?);
-                    self.store(&entry, changed, Some((size, step)), &[0, flags]).await
+                    self.store(&entry, changed, Some((size, step)), &[0, flags::UNREAD]).await
                 }
                 None => self.store(&entry, changed, None, &[]).await,
             };

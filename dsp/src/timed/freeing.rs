@@ -6,13 +6,13 @@
 //! | lies on its home alone | is punched in the transaction |
 //! | lies elsewhere, or is open | is punched by its home, as a note says: by a list of shards, or by the walk of the layout |
 //!
-//! Below feature level 3 no note has a walk. A dynamic array that nobody uses is then punched in the transaction.
+//! A layout with drawn shards has no walk. A dynamic array of that kind that nobody uses is punched in the transaction.
 //!
 //! # Invariants
 //!
 //! * The client sends nothing after the transaction, because a rollback could have brought the file back by then.
 
-use daos_dsr::client::{ARRAY_BYTES_MAX, Array, ArrayRemoval, Change, Condition, DsrError, Step};
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Condition, Step};
 use daos_types::ObjectId;
 
 use crate::{
@@ -23,18 +23,6 @@ use crate::{
 };
 
 impl<T: Store> Shared<T> {
-    /// The walk that removes an array whose bytes lie before `end`. `None` if a note has to list its shards.
-    async fn walk_of(&self, array: &Array<T>, end: u64) -> Result<Option<ArrayRemoval>, FsError> {
-        while let Some(walk) = array.removal_by_walk(end) {
-            let home = self.step_for_users(array.id(), Vec::new(), Change::Nothing)?.at;
-            match self.targets.has_level_3(home).await {
-                Err(DsrError::StaleMap { .. }) => {}
-                walks => return Ok(walks?.then_some(walk)),
-            }
-        }
-        Ok(None)
-    }
-
     /// Adds the steps that free the array of a file. They are refused if somebody uses it.
     pub(super) async fn remove_data(
         &self,
@@ -49,7 +37,7 @@ impl<T: Store> Shared<T> {
             return Ok(());
         }
         let end = if inode.writing { ARRAY_BYTES_MAX } else { inode.size };
-        if let Some(walk) = self.walk_of(&array, end).await? {
+        if let Some(walk) = array.removal_by_walk(end) {
             // Asking for a width would cost each small file a request.
             if has_array || inode.was_wide {
                 let removal = [walk.step()];
@@ -75,14 +63,14 @@ impl<T: Store> Shared<T> {
     }
 
     /// Adds the note of an orphan: what its users are `told`, and the removal of its `entry` and its array. The users may widen that meanwhile.
-    pub(super) async fn free_after_last_use(
+    pub(super) fn free_after_last_use(
         &self,
         transaction: &mut Transaction<'_>,
         (file, told): (ObjectId, &[u8]),
         entry: Step<'_>,
     ) -> Result<(), FsError> {
         let array = Array::open(&self.targets, file)?;
-        let walk = self.walk_of(&array, ARRAY_BYTES_MAX).await?;
+        let walk = array.removal_by_walk(ARRAY_BYTES_MAX);
         let mut removal = match &walk {
             Some(walk) => vec![walk.step()],
             None => array.steps_to_remove_later()?,

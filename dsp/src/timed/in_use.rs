@@ -218,8 +218,7 @@ impl<T: Store> Shared<T> {
     }
 
     /// Adds the steps that keep a file with these records for its users. Returns its place among the orphans.
-    #[boxed]
-    pub(crate) async fn keep_orphan(
+    pub(crate) fn keep_orphan(
         &self,
         transaction: &mut Transaction<'_>,
         file: ObjectId,
@@ -232,7 +231,7 @@ impl<T: Store> Shared<T> {
         };
         transaction.at(&at, Vec::new(), Change::Set(records))?;
         let entry = at.document.step(&at.dkey, Vec::new(), Change::Remove(Punch::Dkey(&at.dkey)))?;
-        self.free_after_last_use(transaction, (file, &encode_place(&at)), entry).await?;
+        self.free_after_last_use(transaction, (file, &encode_place(&at)), entry)?;
         Ok(at)
     }
 
@@ -257,7 +256,7 @@ impl<T: Store> Shared<T> {
             FileType::Directory => self.end_folder(transaction, inode.object).await,
             FileType::Symlink => Ok(()),
             FileType::File if in_use => {
-                self.keep_orphan(transaction, inode.object, &entry.stored.records()).await.map(drop)
+                self.keep_orphan(transaction, inode.object, &entry.stored.records()).map(drop)
             }
             FileType::File => self.remove_data(transaction, entry).await,
         }

@@ -166,7 +166,7 @@ impl<T: Store> Directory<T> {
         loop {
             let arena = Bump::new();
             let mut transaction = Transaction::new(&arena);
-            let at = shared.keep_orphan(&mut transaction, inode.object, &written.records()).await?;
+            let at = shared.keep_orphan(&mut transaction, inode.object, &written.records())?;
             match transaction.commit(&shared.targets).await {
                 Ok(()) => {
                     return Ok((

@@ -296,10 +296,6 @@ impl<E: Env> TargetObjects for Container<E> {
         self.parts_max
     }
 
-    async fn has_level_3(&self, at: ObjectAddress) -> Result<bool, DsrError> {
-        Ok(self.objects.has_level_3(at).await?)
-    }
-
     fn planted(&self, bug: Bug) -> bool {
         self.objects.env().planted(bug)
     }

@@ -1,7 +1,7 @@
 //! Document objects.
 
 use daos_types::{Epoch, ObjectId, ObjectType};
-use daos_xstream::{boxed, rpc::Status};
+use daos_xstream::boxed;
 
 use super::{
     Anchor, Change, Condition, DsrError, Fetched, Listing, ObjectAddress, Page, Punch, Record, Step,
@@ -37,18 +37,7 @@ impl<T: TargetObjects> Document<T> {
     /// The same for values that are moved or shortened. A quota does not refuse these, so that a full container can be tidied.
     #[boxed]
     pub async fn rewrite(&self, epoch: Epoch, dkey: &[u8], records: &[Record<'_>]) -> Result<(), DsrError> {
-        match Self::open(&self.0.targets().replacing(), self.id())?.update(epoch, dkey, records).await {
-            // An engine of release 0.2.0 does not know the flag.
-            Err(DsrError::Target { status, in_doubt: earlier, .. }) if Status(status) == Status::INVALID => {
-                self.update(epoch, dkey, records).await.map_err(|mut error| {
-                    if let DsrError::Target { in_doubt, .. } = &mut error {
-                        *in_doubt |= earlier;
-                    }
-                    error
-                })
-            }
-            written => written,
-        }
+        Self::open(&self.0.targets().replacing(), self.id())?.update(epoch, dkey, records).await
     }
 
     /// Reads akeys of one dkey; one answer per akey, in order.

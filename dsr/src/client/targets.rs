@@ -228,11 +228,6 @@ pub trait TargetObjects: Clone + 'static {
         TRANSACT_PARTS_MAX
     }
 
-    /// Whether the system works at feature level 3, where a note may have a [walk](super::Walk). The first call may ask the vpool of `at`.
-    fn has_level_3(&self, _at: ObjectAddress) -> impl Future<Output = Result<bool, DsrError>> {
-        async { Ok(false) }
-    }
-
     /// Whether the simulator has planted this bug.
     fn planted(&self, _bug: Bug) -> bool {
         false

@@ -31,9 +31,8 @@ pub async fn run(client: &Client, place: &Remote, from: &str, to: Option<&str>) 
             None => None,
         };
         match from_changes(&opened.container, (from, to), &place.path).await {
-            // Engines of release 0.1.0, and an epoch that is yet to come.
-            Err(failure)
-                if [Status::NO_SUCH_PROCEDURE, Status::BAD_EPOCH].contains(&Status(failure.status)) => {}
+            // An epoch that is yet to come.
+            Err(failure) if failure.status == Status::BAD_EPOCH.0 => {}
             // Without history the present epoch is soon gone.
             Err(failure) if to.is_none() && failure.is_gone => {}
             Ok(None) => {}

@@ -328,7 +328,7 @@ fn exclusion_and_times_outlast_a_power_loss() {
     let handle = opened_by(&cluster, &node, OpenMode { is_exclusive: true, ..OpenMode::default() });
     let info = || {
         let handle = handle.clone();
-        cluster.run(&node, |_| async move { handle.info().await.expect("an answer").expect("known") })
+        cluster.run(&node, |_| async move { handle.info().await.expect("an answer") })
     };
     let before = info();
     assert!(before.opened > Epoch::ZERO && before.modified > Epoch::ZERO);

@@ -351,11 +351,11 @@ fn a_request_whose_handle_is_closed_while_it_waits_changes_nothing() {
         let (asking, holder) = (open(pool, "shared").await, open(pool, "shared").await);
         let verb = CreditVerb::Ask { least: 0, wanted: MIB };
         let credit = holder.credit(CreditRequest { number: 1, verb }).await.expect("an answer");
-        assert!(credit.is_some_and(|credit| credit.bytes > 0));
+        assert!(credit.bytes > 0);
         let set = PropertiesSet { label: Some(label("bob")), quota: Some(32 * MIB), ..Default::default() };
         let close = async {
             let recalled = holder.credit(CreditRequest { number: 2, verb: CreditVerb::Wait }).await;
-            assert!(recalled.expect("an answer").is_some_and(|credit| credit.is_recalled));
+            assert!(recalled.expect("an answer").is_recalled);
             asking.clone().close().await.expect("closed");
             holder.clone().close().await.expect("closed");
         };
@@ -377,7 +377,7 @@ fn an_owner_or_label_from_a_stranger_is_marked_until_it_is_accepted() {
         let origin = || {
             let origin =
                 site.in_tank(0, async move |pool| open(pool, &container.to_string()).await.origin().await);
-            origin.expect("asked").map(|origin| (origin.owner, origin.stranger)).expect("known")
+            origin.map(|origin| (origin.owner, origin.stranger)).expect("asked")
         };
         let give = |uid, to, gid| {
             site.in_tank(uid, async move |pool| {
@@ -470,29 +470,6 @@ fn only_administrators_set_budgets_and_see_those_of_others() {
         let seen = service.budget_query(name("tank"), &[QuotaSubject::User(BOB)]).await;
         assert_eq!(seen.map_err(|error| error.status()), Err(Status::NOT_PERMITTED));
     });
-}
-
-#[test]
-fn nobody_has_a_budget_until_all_engines_can_store_one() {
-    let mut site = Site::new(false, 64 * MIB);
-    site.engine = site.sim.add_node(1);
-    site.engine.trust();
-    site.config = daos_sim_engine::member(std::slice::from_ref(&site.engine), 0, &site.config);
-    site.config.system.as_mut().expect("a member").feature_level = Some(2);
-    daos_sim_engine::start(&site.sim, &site.engine, 1, &site.config);
-    site.make_pool("tank", 64 * MIB);
-    assert_eq!(site.amount(ALICE).limit, None);
-    let set = site.run(0, async |service| {
-        service.budget_set(name("tank"), QuotaSubject::DefaultUser, QuotaLimit::Unlimited).await
-    });
-    assert_eq!(set.map_err(|error| error.status()), Err(Status::NO_SUCH_PROCEDURE));
-    site.in_tank(ALICE, async |pool| {
-        let gift = make(pool, "gift").await;
-        gift.set_owner(Some(BOB), None).await.expect("given away");
-        assert_eq!(gift.origin().await.expect("asked"), None);
-    });
-    site.restart();
-    assert_eq!([ALICE, BOB].map(|uid| site.amount(uid).used), [0, KIB], "no payer is stored");
 }
 
 fn fill_with_many_users(site: &Site) {

@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::{
-    client::{DsmError, ObjectIo, OpenOptions},
+    client::{DsmError, ObjectIo, OpenOptions, PoolSpec},
     rpc::object::{EPOCH_NOW, flags},
 };
 use daos_sim_engine::data_threads::{self, SimRings};
@@ -12,9 +12,9 @@ use daos_xstream::{Clock, Defect, Env, Fabric, IoBuffer, both, join_all, rpc::En
 use daos_xstream_sim::{Config, Node, SimEnv};
 
 use crate::{
-    common::{Client, Cluster, array, at},
+    common::{Client, Cluster, array, at, label},
     once::patient_cluster,
-    staging::{MIB, OLD_STAGING, content},
+    staging::{MIB, content},
     timed,
 };
 
@@ -70,10 +70,14 @@ fn each_target_gets_one_thread_and_each_byte_is_exposed_once() {
 }
 
 #[test]
-fn the_main_thread_writes_to_an_older_engine() {
-    let cluster = patient_cluster(Config::default(), None);
-    cluster.sim.plant(OLD_STAGING);
-    run(&cluster, async |client, _, rings| {
+fn the_main_thread_writes_to_a_pool_without_a_block_tier() {
+    run(&Cluster::new(1), async |client, _, rings| {
+        let bytes = 256 << 20;
+        let spec =
+            PoolSpec { label: Some(label("tank")), bytes, scm_bytes: Some(bytes), ..PoolSpec::default() };
+        client.service.pool_create(&spec).await.expect("a pool");
+        let pool = client.connect().await;
+        pool.container_create(Some(label("now")), Default::default(), None).await.expect("a container");
         let (_handle, io) = timed::open(&client).await;
         for cell in 0..4 {
             write(&io, (0, cell), EPOCH_NOW, 5, MIB).await.expect("written");

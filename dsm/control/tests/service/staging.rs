@@ -16,8 +16,6 @@ use crate::{
 };
 
 pub const MIB: usize = 1 << 20;
-/// The engine does not know `UPDATE_IF_STAGED`.
-pub const OLD_STAGING: Defect = Defect::Named("old-staging");
 
 async fn stage(io: &ObjectIo<SimEnv>, cell: usize, byte: u8, bytes: usize) -> Option<StagedWrite> {
     let data = IoBuffer::copy_of(&vec![byte; bytes]);
@@ -109,19 +107,16 @@ fn a_client_stages_a_limited_number_for_a_limited_time() {
 }
 
 /// The bytes that a client exposes to write four staged cells, after `meanwhile`.
-fn exposed_for_four_cells(is_old: bool, meanwhile: impl AsyncFnOnce(&SimEnv, &Simulation) + 'static) -> u64 {
+fn exposed_for_four_cells(meanwhile: impl AsyncFnOnce(&SimEnv) + 'static) -> u64 {
     let cluster = patient_cluster(Config::default(), None);
-    let (node, sim) = (cluster.client(), cluster.sim.clone());
-    if is_old {
-        sim.plant(OLD_STAGING);
-    }
+    let node = cluster.client();
     let own = node.clone();
     cluster.run(&node, async move |client| {
         let ((_handle, io), mut all) = (timed::open(&client).await, Vec::new());
         for cell in 0..4 {
             all.push(stage(&io, cell, 7, MIB).await.expect("staged"));
         }
-        meanwhile(io.env(), &sim).await;
+        meanwhile(io.env()).await;
         for staged in all {
             io.write_staged(staged).await.expect("written");
         }
@@ -136,13 +131,9 @@ fn exposed_for_four_cells(is_old: bool, meanwhile: impl AsyncFnOnce(&SimEnv, &Si
 /// Each cell was exposed again for its update, and so copied and encrypted twice.
 #[test]
 fn a_staged_cell_is_exposed_again_only_if_its_target_needs_that() {
-    assert_eq!(exposed_for_four_cells(false, async |_, _| {}), 4);
-    assert_eq!(exposed_for_four_cells(true, async |_, _| {}), 8, "an older engine");
-    assert_eq!(exposed_for_four_cells(false, async |_, sim| sim.plant(OLD_STAGING)), 8, "one takes over");
-    let wait = async |env: &SimEnv, _: &Simulation| {
-        env.clock().sleep_until(env.clock().now() + Duration::from_secs(3)).await
-    };
-    assert_eq!(exposed_for_four_cells(false, wait), 8, "the data was dropped");
+    assert_eq!(exposed_for_four_cells(async |_| {}), 4);
+    let wait = async |env: &SimEnv| env.clock().sleep_until(env.clock().now() + Duration::from_secs(3)).await;
+    assert_eq!(exposed_for_four_cells(wait), 8, "the data was dropped");
 }
 
 /// The reply to the update of a staged cell of 1s is lost. Another client writes 2s before it is repeated, now with its data.

@@ -293,7 +293,7 @@ fn a_mount_that_has_stopped_gathering_waits_for_no_aggregation() {
             let (handle, verb) =
                 (open(&service, ALICE).await, CreditVerb::Ask { least: 0, wanted: u64::MAX });
             let credit = handle.credit(CreditRequest { number: 1, verb }).await.expect("an answer");
-            assert!(credit.is_some_and(|credit| credit.bytes > 8 << 20), "{credit:?}");
+            assert!(credit.bytes > 8 << 20, "{credit:?}");
             handle
         });
         let holder = holder.expect("it ends");

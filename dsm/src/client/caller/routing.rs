@@ -285,7 +285,7 @@ impl<E: Env> Caller<E> {
         join_all(engines.iter().map(&ask)).await.into_iter().flatten().collect()
     }
 
-    /// The contacts of one engine, whatever its system is. `None`: it is silent, or of an older release.
+    /// The contacts of one engine, whatever its system is. `None`: it gives no answer.
     #[boxed]
     pub async fn ask_for_contacts(&self, addresses: &[Address], timeout: Duration) -> Option<Directions> {
         let call = Call {
@@ -296,7 +296,7 @@ impl<E: Env> Caller<E> {
         control::decode(self.attempt(addresses, &call, &[]).await.ok()?.body()).ok()
     }
 
-    /// Asks one engine for its contacts, and learns them. `None`: it is silent, of an older release, or of another system.
+    /// Asks one engine for its contacts, and learns them. `None`: it gives no answer, or is of another system.
     #[boxed]
     async fn directions(&self, addresses: &[Address], timeout: Duration) -> Option<Directions> {
         let answer = self.ask_for_contacts(addresses, timeout).await?;

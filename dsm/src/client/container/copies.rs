@@ -50,9 +50,7 @@ impl<E: Env> ContainerHandle<E> {
         epoch: Epoch,
         remembers: bool,
     ) -> Result<SnapshotIdentity, DsmError> {
-        let identity =
-            self.call_if_known(container::SNAPSHOT_IDENTITY, &IdentityRequest { epoch, remembers }).await?;
-        Ok(identity.unwrap_or(SnapshotIdentity::Unknown))
+        self.call(container::SNAPSHOT_IDENTITY, &IdentityRequest { epoch, remembers }).await
     }
 
     /// What the container shows, if it is a read-only copy.
@@ -61,10 +59,7 @@ impl<E: Env> ContainerHandle<E> {
             return Ok(None);
         }
         let asked = self.caller().env().clock().now();
-        let state: Option<CopyState> = match self.call_if_known(container::COPY_GET_WHOLE, &()).await? {
-            None => self.call(container::COPY_GET, &()).await?,
-            Some(state) => state,
-        };
+        let state: Option<CopyState> = self.call(container::COPY_GET_WHOLE, &()).await?;
         self.0.view.update(|view| match (view, &state) {
             (View::Copy(known, _), Some(state)) => View::Copy(known.max(state.shown), asked + SHOWN_FOR),
             (View::Copy(_, Time(0)) | View::Present, _) => View::Present,

@@ -11,13 +11,13 @@ use crate::rpc::{
 };
 
 impl<E: Env> ContainerHandle<E> {
-    /// Asks for a credit, waits for its recall, or releases it. `None`: the system is below feature level 3, and gives none.
-    pub async fn credit(&self, request: CreditRequest) -> Result<Option<CreditReply>, DsmError> {
-        self.call_if_known(container::CREDIT, &request).await
+    /// Asks for a credit, waits for its recall, or releases it.
+    pub async fn credit(&self, request: CreditRequest) -> Result<CreditReply, DsmError> {
+        self.call(container::CREDIT, &request).await
     }
 
     /// Runs `work`, and flags each change that it makes through this handle as [gathered](crate::rpc::object::flags::GATHERED).
-    /// The changes of other tasks are not flagged. Engines below feature level 3 refuse the flag.
+    /// The changes of other tasks are not flagged.
     pub async fn as_gathered<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         std::future::poll_fn(|context| {

@@ -8,6 +8,6 @@ use crate::rpc::{container, quotas::QuotaUse};
 impl<E: Env> ContainerHandle<E> {
     /// The hard quotas that limit the container's space: of its owner, its group and itself, as far as they have one.
     pub async fn quotas(&self) -> Result<Vec<QuotaUse>, DsmError> {
-        Ok(self.call_if_known(container::QUOTAS, &()).await?.unwrap_or_default())
+        self.call(container::QUOTAS, &()).await
     }
 }

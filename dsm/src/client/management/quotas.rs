@@ -2,7 +2,7 @@
 
 use daos_xstream::{Env, rpc::module};
 
-use super::{Service, if_too_old};
+use super::Service;
 use crate::{
     client::DsmError,
     rpc::{
@@ -24,7 +24,7 @@ impl<E: Env> Service<E> {
         change: QuotaChange,
     ) -> Result<QuotaUse, DsmError> {
         let request = QuotaSet { identity: self.identity(), pool, subject, change };
-        self.change(module::MANAGEMENT, management::QUOTA_SET, &request).await.map_err(if_too_old)
+        self.change(module::MANAGEMENT, management::QUOTA_SET, &request).await
     }
 
     /// Changes a user's budget of metadata in a pool. Returns the use and the budget.
@@ -35,7 +35,7 @@ impl<E: Env> Service<E> {
         limit: QuotaLimit,
     ) -> Result<QuotaAmount, DsmError> {
         let request = BudgetSet { identity: self.identity(), pool, subject, limit };
-        self.change(module::MANAGEMENT, management::BUDGET_SET, &request).await.map_err(if_too_old)
+        self.change(module::MANAGEMENT, management::BUDGET_SET, &request).await
     }
 
     /// How much metadata each of these users holds, and may. Users of the pool may ask for themselves.
@@ -48,10 +48,8 @@ impl<E: Env> Service<E> {
         for some in subjects.chunks(BUDGETS_AT_ONCE) {
             let request =
                 BudgetQuery { identity: self.identity(), pool: pool.clone(), subjects: some.to_vec() };
-            let amounts: Vec<QuotaAmount> = self
-                .call(module::MANAGEMENT, management::BUDGET_QUERY, &request)
-                .await
-                .map_err(if_too_old)?;
+            let amounts: Vec<QuotaAmount> =
+                self.call(module::MANAGEMENT, management::BUDGET_QUERY, &request).await?;
             all.extend(amounts);
         }
         Ok(all)
@@ -62,7 +60,7 @@ impl<E: Env> Service<E> {
         let (mut all, mut request) = (Vec::new(), QuotaList { identity: self.identity(), pool, after: None });
         loop {
             let (some, more): QuotaPage =
-                self.call(module::MANAGEMENT, management::QUOTA_LIST, &request).await.map_err(if_too_old)?;
+                self.call(module::MANAGEMENT, management::QUOTA_LIST, &request).await?;
             request.after = some.last().map(|last| last.subject).filter(|_| more);
             all.extend(some);
             if request.after.is_none() {

@@ -48,15 +48,7 @@ impl<E: Env> Service<E> {
     /// The same, but returns when the move has begun.
     pub async fn begin_replicas(&self, ranks: &[u32]) -> Result<SeatProgress, DsmError> {
         let request = SetReplicas { identity: self.identity(), ranks: Some(ranks.to_vec()) };
-        self.change(module::MANAGEMENT, management::SET_REPLICAS, &request).await.map_err(|error| match error
-            .status()
-        {
-            status @ Status::NO_SUCH_PROCEDURE => DsmError::Refused {
-                status,
-                message: "this release cannot move its metadata; upgrade all engines first".to_owned(),
-            },
-            _ => error,
-        })
+        self.change(module::MANAGEMENT, management::SET_REPLICAS, &request).await
     }
 
     /// How far the last move is.

@@ -1,19 +1,14 @@
-//! The short ways to open and close a file, and what happens in their place below feature level 3.
-
-use std::time::Duration;
+//! The short ways to open and close a file.
 
 use daos_types::{Checksum, ObjectId};
-use daos_xstream::{Clock, Env, Time, boxed, rpc::Status};
+use daos_xstream::{Clock, Env, Time, boxed};
 
 use super::{DsmError, ObjectAddress, ObjectIo, Parts};
 use crate::rpc::{
     Malformed,
-    object::{FetchReply, Granted, Open, Outcome, PROMISE_TERM, add_flags, encode_open, flags},
+    object::{FetchReply, Granted, Open, Outcome, PROMISE_TERM, add_flags, encode_open},
     object_procedure as procedure,
 };
-
-/// How long a client takes the long ways after an engine has refused a short one.
-const OLD_FOR: Duration = Duration::from_secs(10);
 
 /// The values of some akeys, each `None` if it holds nothing.
 type Values = Vec<Option<Vec<u8>>>;
@@ -48,21 +43,7 @@ fn values_of(body: &[u8], count: usize) -> Result<Values, DsmError> {
 }
 
 impl<E: Env> ObjectIo<E> {
-    pub(super) fn is_old(&self) -> bool {
-        self.env().clock().now() < self.shared.old_until.get()
-    }
-
-    pub(super) fn note_old(&self) {
-        self.shared.old_until.set(self.env().clock().now() + OLD_FOR);
-    }
-
-    /// Sends no request of feature level 3 from now on. The simulator makes its old clients with this.
-    #[doc(hidden)]
-    pub fn take_long_ways(&self) {
-        self.shared.old_until.set(Time::NEVER);
-    }
-
-    /// Fetches the newest values of a dkey, and [opens](Open) the file that they name. A vpool that cannot do that brings nothing.
+    /// Fetches the newest values of a dkey, and [opens](Open) the file that they name. A handle of a read-only copy brings nothing.
     #[boxed]
     pub async fn open_entry(
         &self,
@@ -72,45 +53,26 @@ impl<E: Env> ObjectIo<E> {
         open: Open,
     ) -> Result<OpenedEntry, DsmError> {
         // A copy goes on to its next snapshot without a change of the entry.
-        if self.is_old() || self.container.may_be_copy() {
+        if self.container.may_be_copy() {
             return Ok(OpenedEntry::default());
         }
         let until = self.env().clock().now() + PROMISE_TERM;
         let encode = |body: &mut Vec<u8>, _| encode_open(body, at.object, dkey, akeys, open);
-        let reply = match self.exchange(at, procedure::OPEN, None, &encode).await.1 {
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
-                self.note_old();
-                return Ok(OpenedEntry::default());
-            }
-            reply => reply?,
-        };
+        let reply = self.exchange(at, procedure::OPEN, None, &encode).await.1?;
         let (fetched, Granted { used, is_promised }) = Granted::parse(reply.body())?;
         let values = (!fetched.is_empty()).then(|| values_of(fetched, akeys.len())).transpose()?;
         Ok(OpenedEntry { values, used, promised_until: is_promised.then_some(until) })
     }
 
-    /// A [transaction](Self::transact) whose first parts get [these flags](flags::SOLE), one value each.
-    /// Below feature level 3 nothing is armed, and the other flags are refused like a condition that does not hold.
+    /// A [transaction](Self::transact) whose first parts get [these flags](crate::rpc::object::flags::SOLE), one value each.
     #[boxed]
     pub async fn transact_sole(
         &self,
         leader: ObjectAddress,
-        parts: Parts,
+        mut parts: Parts,
         sole: &[u16],
     ) -> Result<(), DsmError> {
-        if !self.is_old() {
-            let mut flagged = parts.clone();
-            add_flags(&mut flagged.encoded, sole);
-            match self.transact(leader, flagged).await {
-                // Every attempt had the flags, so none was made.
-                Err(error) if error.status() == Status::INVALID => self.note_old(),
-                made => return made,
-            }
-        }
-        if sole.iter().any(|sole| sole & !flags::ARMS != 0) {
-            let message = "the system does not know who has read the entry".to_owned();
-            return Err(DsmError::Refused { status: Status::CHANGED, message });
-        }
+        add_flags(&mut parts.encoded, sole);
         self.transact(leader, parts).await
     }
 }

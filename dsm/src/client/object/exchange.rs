@@ -113,12 +113,6 @@ impl<E: Env> ObjectIo<E> {
                     patience.hurry();
                     Verdict::Again
                 }
-                // An engine of an older release has taken the vpool over.
-                RpcError::Refused { status: Status::NO_SUCH_PROCEDURE, .. }
-                    if procedure == procedure::UPDATE_IF_STAGED =>
-                {
-                    Verdict::Again
-                }
                 error => judge(error),
             };
             if procedure == procedure::UPDATE_IF_STAGED {

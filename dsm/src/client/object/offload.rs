@@ -94,18 +94,14 @@ impl<E: Env> ObjectIo<E> {
             async move {
                 let begun = env.clock().now();
                 let (data, result) = attempt.await;
-                let staged = result.map(|(body, reply)| (body, reply.body() == procedure::STAGED_FOR_HANDLE));
-                (data, staged, env.clock().now().since(begun))
+                (data, result.map(|(body, _)| body), env.clock().now().since(begun))
             }
         };
         let (data, staged, spent) = threads.run(thread, stage).await;
         match staged {
-            Ok((body, true)) => return Ok(StagedWrite { at, epoch, body, data, is_for_handle: true }),
-            // The engine is of an older release, or the pool has no block tier.
-            Ok((_, false))
-            | Err(RpcError::Refused { status: Status::INVALID | Status::NO_SUCH_PROCEDURE, .. }) => {
-                threads.rest_from_writes(hold.peer());
-            }
+            Ok(body) => return Ok(StagedWrite { at, epoch, body, data }),
+            // The pool has no block tier.
+            Err(RpcError::Refused { status: Status::INVALID, .. }) => threads.rest_from_writes(hold.peer()),
             Err(error) if spares_connection(&error) => {}
             Err(_) => threads.rest(hold.peer()),
         }

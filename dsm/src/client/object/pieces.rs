@@ -35,9 +35,7 @@ impl<E: Env> ObjectIo<E> {
             let place = [&[procedure][..], remote.as_bytes(), &transit::checksum(body)].concat();
             let result = endpoint.call(peer, &long, &[&place]).await;
             drop(endpoint.withdraw(exposed, result.is_ok()));
-            if !matches!(result, Err(RpcError::Refused { status: Status::NO_SUCH_PROCEDURE, .. })) {
-                return result;
-            }
+            return result;
         }
         endpoint.call(peer, call, &[body]).await
     }
@@ -61,11 +59,8 @@ impl<E: Env> ObjectIo<E> {
             limit_epoch(&mut body, shown);
         }
         for _ in 0..ATTEMPTS {
-            match self.gather(at, procedure, &body).await {
-                Ok(Some(reply)) => return Ok(reply),
-                Ok(None) => {}
-                Err(other) if other.status() == Status::NO_SUCH_PROCEDURE => return Err(error),
-                Err(other) => return Err(other),
+            if let Some(reply) = self.gather(at, procedure, &body).await? {
+                return Ok(reply);
             }
         }
         let message = "long keys change faster than they can be listed; try again, or list a snapshot";

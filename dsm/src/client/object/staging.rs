@@ -26,8 +26,6 @@ pub struct StagedWrite {
     /// The update with its checksums, and the ticket.
     pub(super) body: Vec<u8>,
     pub(super) data: IoBuffer,
-    /// The target has answered [`STAGED_FOR_HANDLE`](procedure::STAGED_FOR_HANDLE).
-    pub(super) is_for_handle: bool,
 }
 
 /// The body that stages `data`, and later writes it.
@@ -83,11 +81,10 @@ impl<E: Env> ObjectIo<E> {
             (data.len(), encode_staged((at, epoch, flags), offset, &data, self.env().rng().next_u64()));
         let (mut bulk, patience) = (Some((data, Access::Read)), self.container.caller().patience());
         let timing = (&patience, None);
-        let reply = self
-            .attempt(at, procedure::STAGE, &mut bulk, &encode(&body, length), &mut Vec::new(), timing)
-            .await;
-        let is_for_handle = reply.ok()?.body() == procedure::STAGED_FOR_HANDLE;
-        Some(StagedWrite { at, epoch, body, data: bulk?.0, is_for_handle })
+        self.attempt(at, procedure::STAGE, &mut bulk, &encode(&body, length), &mut Vec::new(), timing)
+            .await
+            .ok()?;
+        Some(StagedWrite { at, epoch, body, data: bulk?.0 })
     }
 
     /// As [`write_staged`](Self::write_staged). If the target says that only its flush is left, `sealed` is called at that moment.
@@ -124,13 +121,13 @@ impl<E: Env> ObjectIo<E> {
     /// The same, and the buffer comes back.
     #[boxed]
     pub(super) async fn update_staged(&self, staged: StagedWrite) -> (IoBuffer, Result<(), DsmError>) {
-        let StagedWrite { at, epoch, body, data, is_for_handle } = staged;
+        let StagedWrite { at, epoch, body, data } = staged;
         if let Err(error) = self.check_held(epoch) {
             return (data, Err(error));
         }
-        let procedure = if is_for_handle { procedure::UPDATE_IF_STAGED } else { procedure::UPDATE_STAGED };
         let encode = encode(&body, data.len());
-        let (data, result) = self.exchange(at, procedure, Some((data, Access::Read)), &encode).await;
+        let (data, result) =
+            self.exchange(at, procedure::UPDATE_IF_STAGED, Some((data, Access::Read)), &encode).await;
         (data.unwrap_or_else(|| IoBuffer::zeroed(0)), result.map(drop))
     }
 }

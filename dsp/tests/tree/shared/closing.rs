@@ -390,14 +390,3 @@ fn a_cut_after_the_mark_counts() {
         }
     });
 }
-
-#[test]
-fn below_feature_level_3_a_close_asks_the_array() {
-    let cluster = Cluster::of_level(3, 3, 256 << 20, 2);
-    let count = cluster.counter();
-    cluster.run(&cluster.client(), move |tree| async move {
-        let file = marked_file(&tree).await;
-        assert!(requests_of(&tree, &count, async { file.close().await.expect("closed") }).await > 3);
-        assert_eq!(stored_size(&tree).await, 9000);
-    });
-}

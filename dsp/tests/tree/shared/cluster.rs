@@ -27,8 +27,6 @@ pub struct Cluster {
     pub open_files: OpenFileLimits,
     /// Of each engine.
     targets: u32,
-    /// The feature level for which the engines of a system pass.
-    feature_level: Option<u32>,
 }
 
 /// What a client works with.
@@ -70,17 +68,12 @@ impl Cluster {
 
     /// The same, with a pool of so many bytes.
     pub fn sized(seed: u64, targets: u32, packed_attributes: bool, bytes: u64) -> Self {
-        Self::made(seed, targets, packed_attributes, bytes, None, Config::default())
-    }
-
-    /// A system that works at this feature level. The seed is odd.
-    pub fn of_level(seed: u64, targets: u32, bytes: u64, feature_level: u32) -> Self {
-        Self::made(seed, targets, true, bytes, Some(feature_level), Config::default())
+        Self::made(seed, targets, packed_attributes, bytes, Config::default())
     }
 
     /// A cluster in a world with other latencies or limits.
     pub fn in_world(seed: u64, targets: u32, packed_attributes: bool, config: Config) -> Self {
-        Self::made(seed, targets, packed_attributes, 256 << 20, None, config)
+        Self::made(seed, targets, packed_attributes, 256 << 20, config)
     }
 
     /// Tells how many requests about objects the engines have got, until one of them restarts.
@@ -90,19 +83,12 @@ impl Cluster {
         move || endpoints.iter().map(Endpoint::object_requests).sum()
     }
 
-    fn made(
-        seed: u64,
-        targets: u32,
-        packed_attributes: bool,
-        bytes: u64,
-        feature_level: Option<u32>,
-        world: Config,
-    ) -> Self {
+    fn made(seed: u64, targets: u32, packed_attributes: bool, bytes: u64, world: Config) -> Self {
         let sim = Simulation::new(seed, world);
         let (engines, targets) = if seed.is_multiple_of(2) { (1, targets) } else { (targets, 1) };
         let engines: Vec<Node> = (0..engines).map(|_| sim.add_node(targets)).collect();
         engines.iter().for_each(Node::trust);
-        let cluster = Self { sim, engines, open_files: OpenFileLimits::default(), targets, feature_level };
+        let cluster = Self { sim, engines, open_files: OpenFileLimits::default(), targets };
         cluster.start(&cluster.engines.iter().enumerate().collect::<Vec<_>>());
         let addresses = cluster.addresses();
         let made = cluster.sim.block_on(&cluster.client(), move |env| async move {
@@ -127,11 +113,10 @@ impl Cluster {
     fn start(&self, engines: &[(usize, &Node)]) {
         let begin = |(rank, engine): &(usize, &Node)| {
             let config = ServiceConfig { open_files: self.open_files, ..config() };
-            let mut config = match self.engines.len() {
+            let config = match self.engines.len() {
                 1 => config,
                 _ => daos_sim_engine::member(&self.engines, *rank, &config),
             };
-            config.system.iter_mut().for_each(|system| system.feature_level = self.feature_level);
             daos_sim_engine::begin(engine, &config)
         };
         let started: Vec<_> = engines.iter().map(begin).collect();

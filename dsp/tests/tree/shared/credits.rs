@@ -51,7 +51,7 @@ async fn fill(tree: &Tree, path: &str) -> (usize, FsError) {
 /// Asks for all the credit that the handle can get.
 async fn hoard(tree: &Tree) -> u64 {
     let request = CreditRequest { number: 1, verb: CreditVerb::Ask { least: 0, wanted: u64::MAX } };
-    tree.container.credit(request).await.expect("an answer").expect("a system with credits").bytes
+    tree.container.credit(request).await.expect("an answer").bytes
 }
 
 /// A mount that has gathered two files, and is then frozen for so long.
@@ -276,7 +276,7 @@ fn attributes_recall_a_credit_before_they_take_its_room() {
         let (holder, file) = (tree.with_new_handle().await, tree.fs.create("/file", attributes()).await);
         let tell = async |number, verb| {
             let reply = holder.container.credit(CreditRequest { number, verb }).await;
-            reply.expect("an answer").expect("a system with credits").bytes
+            reply.expect("an answer").bytes
         };
         let (file, ask) = (file.expect("made"), CreditVerb::Ask { least: 0, wanted: u64::MAX });
         // Fill the pool until the largest credit is small.
@@ -337,7 +337,7 @@ fn a_late_release_does_not_end_a_later_credit() {
     cluster.run(&cluster.client(), |tree| async move {
         let tell = async |number, verb| {
             let reply = tree.container.credit(CreditRequest { number, verb }).await;
-            reply.expect("an answer").expect("a system with credits").bytes
+            reply.expect("an answer").bytes
         };
         let ask = CreditVerb::Ask { least: 0, wanted: MIB as u64 };
         assert_eq!([tell(5, ask).await, tell(4, CreditVerb::Release).await], [MIB as u64, 0]);
@@ -354,7 +354,7 @@ fn another_attempt_of_a_denied_request_gets_no_credit() {
         let ask = async |number, least| {
             let verb = CreditVerb::Ask { least, wanted: MIB as u64 };
             let reply = tree.container.credit(CreditRequest { number, verb }).await;
-            reply.expect("an answer").expect("a system with credits").bytes
+            reply.expect("an answer").bytes
         };
         assert_eq!([ask(1, u64::MAX).await, ask(1, 0).await, ask(2, 0).await], [0, 0, MIB as u64]);
     });

@@ -180,26 +180,6 @@ fn a_mount_whose_lease_was_broken_reports_its_loss_and_names_the_file() {
 }
 
 #[test]
-fn without_credits_and_with_little_room_nothing_is_gathered_and_the_write_that_lacks_space_fails() {
-    let cluster = Cluster::of_level(3, 3, 64 << 20, 2);
-    cluster.run(&cluster.client(), |tree| async move {
-        let (mount, log) = mount_with(&tree, true, 1 << 20);
-        let (file, mut size) = (create(&mount, &mount.root(), "file").await, 0);
-        let error = loop {
-            match mount.append(&file, &vec![9; 1 << 20]).await {
-                Ok(written) => size += written as u64,
-                Err(error) => break error,
-            }
-            assert_eq!(mount.counts().gathered_bytes, 0);
-        };
-        assert_eq!(error.errno(), 28);
-        assert_eq!(mount.stat(&file).await.expect("there").inode.size, size);
-        assert_eq!(tree.remount().await.stat("/file").await.expect("there").size, size);
-        assert!(log.borrow().is_empty());
-    });
-}
-
-#[test]
 fn a_file_whose_unlink_is_gathered_cannot_be_opened() {
     let cluster = Cluster::new(3, 3);
     cluster.run(&cluster.client(), |tree| async move {

@@ -434,8 +434,7 @@ fn a_writer_beside_a_hundred_readers_waits_for_one_term() {
 #[test]
 fn files_open_that_have_moved_are_linked_or_do_not_fit_a_reply() {
     let small = Config { message_bytes_max: 2048, ..quick() };
-    let clusters =
-        [Cluster::in_world(2, 4, true, small), Cluster::new(3, 3), Cluster::of_level(3, 3, 256 << 20, 2)];
+    let clusters = [Cluster::in_world(2, 4, true, small), Cluster::new(3, 3)];
     for cluster in clusters {
         cluster.run(&cluster.client(), |tree| async move {
             let (root, other) = (tree.fs.root(), tree.remount().await);

@@ -112,7 +112,7 @@ fn files_widen_unless_a_class_was_named_and_on_request() {
             fs.create(path, attributes()).await.expect("made").object().class()
         };
         assert_eq!(class_of(&tree.fs, "/new").await, dynamic());
-        assert_eq!(tree.fs.superblock().options.file_class, SX, "what older clients go by");
+        assert_eq!(tree.fs.superblock().options.file_class, SX, "the IDs of its tables contain that class");
         for (name, switched) in [("SX", Some("DYN_SX")), ("DYN_S2", Some("DYN_S2")), ("AFF_S1", None)] {
             let (pool, file_class) = (tree.container.pool(), class_by_name(name).expect("a class"));
             pool.container_create(name.parse().ok(), ContainerProperties::default(), None)
@@ -139,8 +139,8 @@ fn files_widen_unless_a_class_was_named_and_on_request() {
 
 #[test]
 fn stat_and_removal_cost_the_same_in_any_pool() {
-    let costs = |seed, targets, level| {
-        let cluster = Cluster::of_level(seed, targets, 256 << 20, level);
+    let costs = |seed, targets| {
+        let cluster = Cluster::new(seed, targets);
         let endpoints = endpoints(&cluster, targets);
         cluster.run(&cluster.client(), async move |tree| {
             let (root, other) = (tree.fs.root(), tree.remount().await.root());
@@ -148,7 +148,7 @@ fn stat_and_removal_cost_the_same_in_any_pool() {
             let marked = root.create(b"marked", attributes()).await.expect("made");
             write_cells(&marked, [1, 7]).await;
             let stat = async |size| assert_eq!(other.stat(b"marked").await.expect("there").size, size);
-            // It finds out the feature level.
+            // The first call installs the handle on the vpools.
             stat(7 * MIB + 5).await;
             costs.push(requests(&tree, &endpoints, stat(7 * MIB + 5)).await);
             write_cells(&marked, [17]).await;
@@ -167,9 +167,8 @@ fn stat_and_removal_cost_the_same_in_any_pool() {
             costs
         })
     };
-    assert_eq!(costs(2, 1, 3), [2, 2, 2], "a pool of one vpool has no widths");
-    assert_eq!([costs(3, 3, 3), costs(2, 12, 3)], [[2, 2, 2]; 2]);
-    assert_eq!(costs(3, 3, 2), [3, 3, 3]);
+    assert_eq!(costs(2, 1), [2, 2, 2], "a pool of one vpool has no widths");
+    assert_eq!([costs(3, 3), costs(2, 12)], [[2, 2, 2]; 2]);
 }
 
 #[test]
@@ -258,7 +257,7 @@ fn a_query_tells_no_width_that_a_crash_takes_back() {
     assert!(![2, 4, 6, 8].into_iter().all(|seed| keeps_size(seed, Some(UNSETTLED_WIDTH))));
 }
 
-/// A writer of any release widens without the knowledge of the note's author, and of the file's home.
+/// A writer widens without the knowledge of the note's author, and of the file's home.
 #[test]
 fn an_orphan_that_widens_leaves_nothing() {
     let leaves_nothing = |cluster: Cluster, canary: Option<Defect>| {
@@ -275,15 +274,12 @@ fn an_orphan_that_widens_leaves_nothing() {
         })
     };
     assert!(leaves_nothing(Cluster::new(2, 5), None) && leaves_nothing(Cluster::new(3, 5), None));
-    assert!(leaves_nothing(Cluster::of_level(3, 5, 256 << 20, 2), None));
     assert!(!leaves_nothing(Cluster::new(2, 5), Some(NARROW_REMOVAL)));
 }
 
 #[test]
 fn a_file_that_was_wide_once_takes_its_width_along() {
-    for cluster in
-        [Cluster::new(2, 4), Cluster::formatted(2, 4, false), Cluster::of_level(3, 3, 256 << 20, 2)]
-    {
+    for cluster in [Cluster::new(2, 4), Cluster::formatted(2, 4, false), Cluster::new(3, 3)] {
         cluster.run(&cluster.client(), async move |tree| {
             for (size, refills) in [(0, false), (20_000, false), (100, true)] {
                 let file = tree.fs.create("/file", attributes()).await.expect("made");

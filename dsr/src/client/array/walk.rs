@@ -75,7 +75,7 @@ impl ArrayRemoval {
 
 impl<T: TargetObjects> Array<T> {
     /// Has a note remove the array, whose bytes lie before `end`. A dynamic one goes as wide as it is by then.
-    /// `None` if the shards are few or drawn. Only for targets that [walk layouts](TargetObjects::has_level_3).
+    /// `None` if the shards are few or drawn.
     pub fn removal_by_walk(&self, end: u64) -> Option<ArrayRemoval> {
         let (striping, has_width) = (self.0.striping(), self.0.grows());
         let (placement, layout) = &*self.0.current_layout();
