@@ -65,19 +65,10 @@ impl View {
     }
 
     /// `writer` has the settings of a mount that may change the files.
-    fn new(
-        fs: Fs<Objects<ClientEnv>>,
-        writer: Option<&Mount>,
-        meter: &Rc<Meter>,
-        top: Option<Rc<View>>,
-    ) -> Rc<Self> {
-        let (epoch, meter) = (fs.root().read_at(), meter.clone());
+    fn new(fs: Fs<Objects<ClientEnv>>, writer: Option<&Mount>, top: Option<Rc<View>>) -> Rc<Self> {
+        let epoch = fs.root().read_at();
         let options = MountOptions {
             write_back: writer.is_some_and(|mount| mount.writes_back),
-            room: Rc::new(move || {
-                let meter = meter.clone();
-                Box::pin(async move { meter.room().await })
-            }),
             warn: Rc::new(|message| warn(&format!("dfuse: {message}"))),
         };
         let is_read_only = writer.is_none() || epoch.is_some();
@@ -146,13 +137,13 @@ impl Session {
     fn new(container: Container, fs: Fs<Objects<ClientEnv>>, writer: Option<&Mount>) -> Self {
         let (pool, watch) = (container.pool(), Watch::new(&fs));
         let meter = Rc::new(Meter::new(pool.clone(), container.clone()));
-        let top = View::new(fs, writer, &meter, None);
+        let top = View::new(fs, writer, None);
         Self { pool, container, meter, watch, top, snapshots: RefCell::default() }
     }
 
     /// A view that shows nothing yet, for the stale nodes of another process.
     pub fn spare_view(&self) -> Rc<View> {
-        View::new(self.top.files.clone(), None, &self.meter, None)
+        View::new(self.top.files.clone(), None, None)
     }
 
     pub fn is_lost(&self) -> bool {
@@ -166,7 +157,7 @@ impl Session {
             return Ok(view);
         }
         let fs = self.container.mount_at(epoch).await?;
-        let view = known().unwrap_or_else(|| View::new(fs, None, &self.meter, Some(self.top.clone())));
+        let view = known().unwrap_or_else(|| View::new(fs, None, Some(self.top.clone())));
         let mut snapshots = self.snapshots.borrow_mut();
         snapshots.retain(|_, view| view.strong_count() > 0);
         snapshots.insert(epoch, Rc::downgrade(&view));

@@ -56,12 +56,8 @@ fn a_quota_refuses_nothing_that_moves_or_shrinks_a_file() {
             assert!(fs.read_file("/moved").await.unwrap() == expected, "{kind:?}");
             assert_eq!(Vec::from_iter(file.extended_attributes().await.unwrap().into_values()), [[2; 1000]]);
             if kind == ContainerKind::Timed {
-                // With that much room it makes the change under a lease.
-                let options = MountOptions {
-                    write_back: true,
-                    room: Rc::new(|| Box::pin(async { u64::MAX })),
-                    warn: Rc::new(|_| {}),
-                };
+                // With write-back it makes the change under a lease.
+                let options = MountOptions { write_back: true, warn: Rc::new(|_| {}) };
                 let (mount, mut cut) = (Mount::new(fs.clone(), options), Changes::default());
                 let (node, _) = mount.lookup(&mount.root(), b"moved").await.unwrap().0.unwrap();
                 cut.size = Some(2000);

@@ -178,7 +178,7 @@ impl<E: Env> Inner<E> {
             let known = node.with_cached(|cached| room_beside_inode(&cached.now, weight + names));
             known.unwrap_or(0)
         };
-        let has_room = self.reserve(weight, room()).await;
+        let has_room = self.reserve(room()).await;
         // Without write-back a lease would save one read, and cost one request.
         if !if has_room { self.make_exclusive(node).await? } else { self.is_exclusive(node) } {
             return Ok(false);

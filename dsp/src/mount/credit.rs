@@ -2,8 +2,7 @@
 //!
 //! ```text
 //! Absent ──► Asking ──► Held ──► Draining ──► Releasing ──► Absent
-//!              ├──► Absent       denied
-//!              └──► NotOffered   the system is below feature level 3; it is asked again now and then
+//!              └──► Absent   denied
 //! ```
 //!
 //! # Invariants
@@ -46,7 +45,6 @@ pub(super) enum Phase {
     /// The mount stores what it has gathered.
     Draining,
     Releasing,
-    NotOffered,
 }
 
 #[derive(Default)]
@@ -58,7 +56,7 @@ pub(super) struct Credit {
     /// No more is asked for before then.
     asks_from: Cell<Time>,
     used_at: Cell<Time>,
-    /// The system has granted one, so all its engines know the flag of gathered changes.
+    /// The mount has held a credit. Until then its stores have none to draw on.
     was_granted: Cell<bool>,
     is_ending: Cell<bool>,
     /// More is wanted, or the mount ends.
@@ -90,7 +88,7 @@ impl Credit {
     }
 
     pub(super) fn is_released(&self) -> bool {
-        matches!(self.phase(), Phase::Absent | Phase::NotOffered)
+        self.phase() == Phase::Absent
     }
 
     /// Whether gathered changes may rest on it.
@@ -110,7 +108,7 @@ impl<E: Env> Inner<E> {
         let (credit, now) = (&self.credit, self.now());
         credit.used_at.set(now);
         let is_short = match credit.phase() {
-            Phase::Absent | Phase::NotOffered => true,
+            Phase::Absent => true,
             Phase::Held => {
                 room > credit.usable() / 2 && credit.bytes.get() < CREDIT_BYTES_MAX && !credit.is_growing()
             }
@@ -128,10 +126,10 @@ impl<E: Env> Inner<E> {
             credit.phase.set(Phase::Asking);
             let inner = self.clone();
             self.env.scheduler().spawn(Class::Foreground, "keep a credit", async move {
-                let (phase, pause) = inner.keep_credit().await;
+                let pause = inner.keep_credit().await;
                 inner.credit.wanted.set(0);
                 inner.credit.asks_from.set(inner.now() + pause);
-                inner.enter(phase);
+                inner.enter(Phase::Absent);
             });
         }
         true
@@ -170,12 +168,12 @@ impl<E: Env> Inner<E> {
         reply
     }
 
-    /// The life of one credit. Returns the phase that follows, and how long no other credit is asked for.
-    async fn keep_credit(self: &Rc<Self>) -> (Phase, Duration) {
+    /// The life of one credit. Returns how long no other credit is asked for.
+    async fn keep_credit(self: &Rc<Self>) -> Duration {
         let credit = &self.credit;
         let mut pause = ASK_AGAIN;
         match self.ask_for_credit().await {
-            Ok(CreditReply { bytes: 0, .. }) => return (Phase::Absent, pause),
+            Ok(CreditReply { bytes: 0, .. }) => return pause,
             Ok(CreditReply { is_recalled: false, .. })
                 if credit.bytes.get() >= NODES_MIN * self.node_room() =>
             {
@@ -194,7 +192,7 @@ impl<E: Env> Inner<E> {
         while self.tell_leader(CreditVerb::Release).await.is_err_and(|error| may_pass(&error)) {
             self.pause().await;
         }
-        (Phase::Absent, pause)
+        pause
     }
 
     /// Keeps the credit, and has it grow. False: the mount needs it no more.

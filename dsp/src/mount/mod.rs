@@ -21,7 +21,6 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
-    pin::Pin,
     rc::Rc,
 };
 
@@ -47,7 +46,6 @@ mod lookup;
 mod names;
 mod new_folders;
 mod node;
-mod old_room;
 mod open;
 mod read_ahead;
 mod reading;
@@ -64,16 +62,11 @@ const READ_AHEAD_BYTES_MAX: u64 = 256 << 20;
 /// Nodes that are stored at once.
 const STORES_AT_ONCE: usize = 64;
 
-/// Asks how many bytes the fullest target, and the container's quota, can take.
-pub type AskRoom = Rc<dyn Fn() -> Pin<Box<dyn Future<Output = u64>>>>;
-
 /// How a mount behaves.
 #[derive(Clone)]
 pub struct MountOptions {
     /// Changes are on media after a sync, and soon in any case. Otherwise they are when their call returns.
     pub write_back: bool,
-    /// Asked only in a system below feature level 3, which gives no credits. Changes are gathered there while it tells of plenty of room.
-    pub room: AskRoom,
     /// Takes a line for the log.
     pub warn: Rc<dyn Fn(&str)>,
 }
@@ -138,7 +131,6 @@ struct Inner<E: Env> {
     /// The room that the gathered data needs in the pool, and that of the other changes beyond a node's usual room.
     gathered_room: Cell<u64>,
     credit: credit::Credit,
-    old_room: old_room::OldRoom,
     /// Why gathered changes were lost since the last sync of a folder.
     unreported: RefCell<Option<FsError>>,
     read_ahead: Rc<Budget>,
@@ -170,7 +162,6 @@ impl<E: Env> Mount<E> {
             gathered_bytes: Cell::new(0),
             gathered_room: Cell::new(0),
             credit: credit::Credit::default(),
-            old_room: old_room::OldRoom::default(),
             unreported: RefCell::default(),
             read_ahead: Budget::new(READ_AHEAD_BYTES_MAX),
             locks: RefCell::default(),

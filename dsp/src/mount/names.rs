@@ -303,7 +303,7 @@ impl<E: Env> Inner<E> {
 
     /// The write lease of a folder, if a change that needs this further `room` can be gathered.
     pub(super) async fn lease_to_gather(self: &Rc<Self>, node: &Node<E>, room: u64) -> Option<Rc<Lease>> {
-        if !self.reserve(0, room).await || self.shared.known_parts(node.object()).is_some() {
+        if !self.reserve(room).await || self.shared.known_parts(node.object()).is_some() {
             return None;
         }
         let lease = self.folder_lease(&node.directory().ok()?, Mode::Write).await?;

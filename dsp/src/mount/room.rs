@@ -81,10 +81,7 @@ impl<E: Env> Inner<E> {
 
     /// Whether such a change may be gathered now, after [`reserve`](Self::reserve) has said so.
     pub(super) fn is_covered(&self, further: u64) -> bool {
-        match self.credit.phase() {
-            Phase::Held => self.room_with(further) <= self.credit.usable(),
-            phase => phase == Phase::NotOffered,
-        }
+        self.credit.phase() == Phase::Held && self.room_with(further) <= self.credit.usable()
     }
 
     /// The way of such a change of a node. `has_room` is what [`reserve`](Self::reserve) has said.
@@ -92,17 +89,16 @@ impl<E: Env> Inner<E> {
         // The failure of a store that no credit covers would take the change with it.
         let is_exposed = || !node.0.has_gathered.get() && node.0.is_storing.get();
         match self.credit.phase() {
-            Phase::NotOffered if has_room => Way::Gathered,
             Phase::Held if has_room && self.is_covered(further) && !is_exposed() => Way::Gathered,
             Phase::Held if !has_room && self.is_covered(0) => Way::Through,
             Phase::Held | Phase::Draining => Way::Later,
-            Phase::Absent | Phase::Asking | Phase::Releasing | Phase::NotOffered => Way::Through,
+            Phase::Absent | Phase::Asking | Phase::Releasing => Way::Through,
         }
     }
 
-    /// Waits until a change of so many bytes fits into memory, and with its `further` room into the credit.
+    /// Waits until a change fits into memory, and with its `further` room into the credit.
     /// False: it has to be stored before its call returns.
-    pub(super) async fn reserve(self: &Rc<Self>, bytes: usize, further: u64) -> bool {
+    pub(super) async fn reserve(self: &Rc<Self>, further: u64) -> bool {
         if !self.options.write_back {
             return false;
         }
@@ -121,7 +117,6 @@ impl<E: Env> Inner<E> {
                     self.schedule_older_than(Duration::ZERO)
                 }
                 _ if is_full => {}
-                Phase::NotOffered => return self.seems_to_fit(bytes).await,
                 Phase::Absent | Phase::Releasing => return false,
                 Phase::Held if self.is_covered(further) => return true,
                 // The answer may make room enough.

@@ -76,7 +76,7 @@ impl<E: Env> Inner<E> {
         }
         let room = room_to_write(data.len() as u64);
         let (size, gathers) = loop {
-            let has_room = self.reserve(data.len(), room).await;
+            let has_room = self.reserve(room).await;
             let size = match self.make_exclusive(node).await? {
                 true => node.with_cached(|cached| cached.now.inode.size),
                 false => None,

@@ -114,7 +114,6 @@ async fn through_mount(env: &SimEnv, files: Files, known: &Rc<Known>, home: usiz
     let told = known.clone();
     let options = MountOptions {
         write_back: true,
-        room: Rc::new(|| Box::pin(async { 0 })),
         warn: Rc::new(move |line| told.model.breach(Promise::ClosedStays, line.to_owned())),
     };
     let mount = Mount::new(files, options);

@@ -123,12 +123,9 @@ impl Door {
     }
 }
 
-/// A mount in a pool that never fills.
+/// A mount whose warnings are dropped.
 pub(super) fn mount(files: Files, write_back: bool) -> Mount<SimEnv> {
-    Mount::new(
-        files,
-        MountOptions { write_back, room: Rc::new(|| Box::pin(async { u64::MAX })), warn: Rc::new(|_| {}) },
-    )
+    Mount::new(files, MountOptions { write_back, warn: Rc::new(|_| {}) })
 }
 
 impl System {

@@ -217,7 +217,7 @@ fn a_pool_fills_to_the_same_end_beside_an_idle_mount_and_a_hoarder() {
         let began = cluster.sim.elapsed();
         let size = cluster.run(&cluster.client(), move |tree| async move {
             let (idle, hoarder) = (tree.with_new_handle().await, tree.with_new_handle().await);
-            let (mount, log) = mount_with(&idle, has_company, 0);
+            let (mount, log) = mount_with(&idle, has_company);
             write_files(&mount, "idle", 1, 100).await;
             assert!(!has_company || hoard(&hoarder).await > MIB as u64);
             let (size, error) = fill(&tree, "/file").await;

@@ -21,22 +21,16 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 type Log = Rc<RefCell<Vec<String>>>;
 
-/// A mount that is told of so much room where there are no credits, and its log.
-pub(super) fn mount_with(tree: &Tree, write_back: bool, room: u64) -> (Mount<SimEnv>, Log) {
+/// A mount, and its log.
+pub(super) fn mount_with(tree: &Tree, write_back: bool) -> (Mount<SimEnv>, Log) {
     let log = Log::default();
     let lines = log.clone();
     let warn = Rc::new(move |line: &str| lines.borrow_mut().push(line.to_owned()));
-    (
-        Mount::new(
-            tree.fs.clone(),
-            MountOptions { write_back, room: Rc::new(move || Box::pin(async move { room })), warn },
-        ),
-        log,
-    )
+    (Mount::new(tree.fs.clone(), MountOptions { write_back, warn }), log)
 }
 
 pub(super) fn mount(tree: &Tree, write_back: bool) -> Mount<SimEnv> {
-    mount_with(tree, write_back, u64::MAX).0
+    mount_with(tree, write_back).0
 }
 
 async fn create(mount: &Mount<SimEnv>, parent: &Node<SimEnv>, name: &str) -> Node<SimEnv> {
@@ -158,7 +152,7 @@ fn a_mount_whose_lease_was_broken_reports_its_loss_and_names_the_file() {
     begin_until_ready(&cluster, &client, move |tree, is_ready| {
         let has_ended = tells.clone();
         async move {
-            let (mount, log) = mount_with(&tree, true, u64::MAX);
+            let (mount, log) = mount_with(&tree, true);
             let file = create(&mount, &mount.root(), "notes").await;
             mount.sync(&file, false).await.expect("synced");
             assert_eq!(mount.write(&file, 0, b"gathered").await, Ok(8));

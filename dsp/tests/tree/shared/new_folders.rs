@@ -21,7 +21,7 @@ fn a_killed_mount_loses_at_most_32_folders() {
     let cluster = Cluster::new(3, 3);
     let client = cluster.client();
     begin_until_ready(&cluster, &client, async |tree, is_ready| {
-        let (mount, _) = mount_with(&tree, true, u64::MAX);
+        let (mount, _) = mount_with(&tree, true);
         for number in 0..FOLDERS {
             mount
                 .make(&mount.root(), format!("{number}").as_bytes(), new(Kind::Directory))
@@ -42,7 +42,7 @@ fn a_folder_that_finds_no_space_fails_the_sync_of_what_is_in_it_also_after_a_han
     cluster.sim.plant(daos_dsm_base::quota_canaries::FORGOTTEN_CREDIT);
     cluster.run(&cluster.client(), async |tree| {
         let filler = tree.fs.mkdir("/filler", attributes()).await.expect("made");
-        let (mount, log) = mount_with(&tree, true, u64::MAX);
+        let (mount, log) = mount_with(&tree, true);
         let (root, mut rounds) = (mount.root(), 0..);
         let (name, file, error) = loop {
             let round = rounds.next().filter(|round| *round < 1000).expect("the pool fills");
@@ -71,7 +71,7 @@ fn a_folder_that_finds_no_space_fails_the_sync_of_what_is_in_it_also_after_a_han
         while !mount.is_still() {
             tree.sleep(Duration::from_millis(10)).await;
         }
-        let (successor, _) = mount_with(&tree.inherited().await, true, u64::MAX);
+        let (successor, _) = mount_with(&tree.inherited().await, true);
         let inherited =
             successor.adopt(mount.image([file.clone()])).expect("adopted")[&file.object()].clone();
         for (mount, file) in [(mount, file), (successor, inherited)] {
@@ -93,7 +93,7 @@ fn without_write_back_a_file_in_a_new_folder_costs_no_lookup() {
     begin_until_ready(&cluster, &client, move |tree, is_ready| {
         let counted = counted.clone();
         async move {
-            let (mount, _) = mount_with(&tree, false, u64::MAX);
+            let (mount, _) = mount_with(&tree, false);
             let (folder, ..) = mount.make(&mount.root(), b"d", new(Kind::Directory)).await.expect("made");
             for name in [b"a", b"b"] {
                 let before = counted.messages();
