@@ -215,10 +215,8 @@ rm -r rules
 echo "pjdfstest: $(tail -1 "$folder/rules")"
 
 # The kernel believes what it has read until another mount changes it, and not a moment longer.
-is_alone() { [ "$(daos -j filesystem query . | jq .response.is_alone)" = true ]; }
 for round in {1..3}; do
     echo "$round" >>common
-    until is_alone; do sleep 0.1; done
     for _ in 1 2 3; do [ "$(stat -c %s common)" = $((round * 4 - 2)) ] && [ ! -e "new$round" ]; done
     dfuse tank/home "$folder/second" "${options[@]}"
     echo "$round" >>"$folder/second/common"

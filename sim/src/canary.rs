@@ -47,7 +47,6 @@ pub const CANARIES: [Canary; 18] = [
         cluster: false,
     },
     Canary { name: "forgotten-user", bug: Listed(Bug::ForgottenUser), rule: Rule::OpenFiles, cluster: false },
-    Canary { name: "forgotten-right", bug: Listed(Bug::ForgottenRight), rule: Rule::Caching, cluster: false },
     Canary {
         name: "skipped-checksum",
         bug: Listed(Bug::SkippedChecksum),

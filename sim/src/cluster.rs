@@ -18,8 +18,8 @@ use daos_dsm::{
     },
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_dsm_control::{Limits, ServiceConfig, SystemConfig};
-use daos_dsm_target::{Host, OpenFileLimits, ScrubConfig};
+use daos_dsm_control::{ServiceConfig, SystemConfig};
+use daos_dsm_target::{Host, ScrubConfig};
 use daos_vos::{MediaKind, ScrubRate};
 use daos_xstream::{
     Env,
@@ -186,11 +186,9 @@ impl Owner for Shared {
             grace: self.plan.grace,
             // The simulated network vouches for peers; both times are the same here, so that one rule can be checked.
             grace_verified: self.plan.grace,
-            not_lent_for: Duration::ZERO,
-            limits: Limits::default(),
-            open_files: OpenFileLimits::default(),
             scrub: Some(SCRUB),
             system: None,
+            ..ServiceConfig::default()
         };
         if self.plan.engines == 1 {
             return config;

@@ -26,8 +26,6 @@ pub enum Rule {
     Serializable,
     /// Who has a file open works on in it, whatever others do to its name.
     OpenFiles,
-    /// While somebody has the right to believe what he has read, it does not change.
-    Caching,
     /// What media have changed is never returned as data.
     Checksum,
     /// The scrubber finds no damage where media have not changed.

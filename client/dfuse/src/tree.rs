@@ -29,9 +29,6 @@ use crate::{
     session::Session,
 };
 
-/// How long the mount's state waits for the container's service.
-const STATE_PATIENCE: Duration = Duration::from_secs(2);
-
 pub struct Tree {
     pub env: ClientEnv,
     pub settings: Mount,
@@ -127,15 +124,12 @@ impl Tree {
     }
 
     /// What `daos filesystem query` shows.
-    pub async fn state(&self) -> Vec<u8> {
+    pub fn state(&self) -> Vec<u8> {
         let session = self.session();
-        let right = session.container.handle().right_to_cache();
-        let right = timeout(self.env.clock(), self.now() + STATE_PATIENCE, right).await;
         let ((known, open, locks), counts) = (self.nodes.counts(), session.top.fs.counts());
         let state = json!({
             "container": self.settings.name(), "epoch": session.top.epoch, "known_entries": known, "open_files": open,
             "open_folders": self.listings.all().len(), "locks": locks, "scans_for_handles": self.exports.full_scans.get(),
-            "is_alone": matches!(right, Ok(Ok(lent)) if !lent.is_zero()),
             "read_only": session.top.is_read_only, "write_back": self.settings.writes_back, "leases": counts.leases, "gathered_bytes": counts.gathered_bytes,
             "pid": std::process::id(), "release": RELEASE, "handovers": self.handovers,
         });

@@ -59,7 +59,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
             let handle = session.container.handle();
             format!("DAOS.POSIX://{}/{}", handle.pool().pool(), handle.container()).into_bytes()
         }
-        STATE if call.node() == ROOT => Box::pin(tree.state()).await,
+        STATE if call.node() == ROOT => tree.state(),
         // A stored one would make a folder look like the mount of another container.
         STATE => return Err(ENODATA),
         _ if quotas::is_xattr(name) => Box::pin(quotas::xattr(tree, call, name)).await?,

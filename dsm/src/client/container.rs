@@ -34,7 +34,6 @@ use crate::{
 mod copies;
 mod credits;
 mod failed_opens;
-mod old_clients;
 mod quotas;
 mod times;
 mod witnesses;

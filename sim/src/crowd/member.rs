@@ -173,7 +173,6 @@ impl Member {
                 6 => self.lock(open).await,
                 7 => self.publish(open).await,
                 8 => self.read_on(open).await,
-                9 => self.believe(open).await,
                 _ => self.read_register(open).await,
             }?;
             self.client.shared.model.borrow_mut().operations += 1;
@@ -257,28 +256,6 @@ impl Member {
         crowd.borrow_mut().moves.doubt += 1;
         let done = made(open.io.transact(common(from), parts).await)?;
         crowd.borrow_mut().moves.answered(done);
-        Ok(())
-    }
-
-    /// Believes what it has read for as long as it may.
-    async fn believe(&self, open: &Open) -> Result<(), DsmError> {
-        let clock = self.client.env.clock();
-        let end = clock.now() + open.handle.right_to_cache().await?;
-        if end <= clock.now() {
-            return Ok(());
-        }
-        let before = self.read_all(open, NOW).await?;
-        let left = end.since(clock.now()).as_micros() as u64;
-        self.client.pause(Duration::from_micros(self.client.roll(left + 1))).await;
-        let after = self.read_all(open, NOW).await?;
-        // What is read later may have changed.
-        if clock.now() < end {
-            self.client.shared.model.borrow_mut().comparisons += 1;
-            if before != after {
-                let story = format!("member {} believed {before:?}, and it was {after:?}", self.number);
-                self.violate(Rule::Caching, story);
-            }
-        }
         Ok(())
     }
 

@@ -4,7 +4,6 @@ mod access;
 mod audit;
 mod background;
 mod budgets;
-mod caching;
 mod callers;
 mod common;
 mod damaged_pages;

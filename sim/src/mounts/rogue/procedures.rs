@@ -196,7 +196,6 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         container::ATTRIBUTES_SET => any::<AttributesSet>,
         container::ATTRIBUTES_GET => any::<AttributesGet>,
         container::PROPERTIES_SET => any::<PropertiesSet>,
-        container::RIGHT_TO_CACHE => any::<()>,
         container::GET_ACL => any::<()>,
         container::ACL_TO_EDIT => any::<()>,
         container::SET_ACL => any::<SetAcl>,
