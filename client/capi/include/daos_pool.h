@@ -126,19 +126,13 @@ daos_pool_connect(const char *pool, const char *sys, unsigned int flags, daos_ha
 int
 daos_pool_disconnect(daos_handle_t poh, daos_event_t *ev);
 
+#define daos_pool_query daos_pool_query2
+
 /* ranks gets the disabled engines, or with DPI_ENGINES_ENABLED the others; d_rank_list_free frees it. An engine whose data others
- * serve in its place counts as disabled only for administrators. pool_prop is filled as by daos_cont_query. Each may be NULL.
- *
- * The symbol of this name is for programs of release 0.1.0. It gives all engines, and leaves pi_rebuild_st and pool_prop alone. */
+ * serve in its place counts as disabled only for administrators. pool_prop is filled as by daos_cont_query. Each may be NULL. */
 int
 daos_pool_query(daos_handle_t poh, d_rank_list_t **ranks, daos_pool_info_t *info,
 		daos_prop_t *pool_prop, daos_event_t *ev);
-
-int
-daos_pool_query2(daos_handle_t poh, d_rank_list_t **ranks, daos_pool_info_t *info,
-		 daos_prop_t *pool_prop, daos_event_t *ev);
-
-#define daos_pool_query daos_pool_query2
 
 /* -DER_NONEXIST if the pool is not on this target. */
 int

@@ -11,7 +11,7 @@ use daos::{
 
 use crate::{
     acl::Acl,
-    calls::{Call, begin},
+    calls::begin,
     events::Event,
     fault::{Fault, Style},
     gurt::Ranks,
@@ -22,8 +22,6 @@ use crate::{
     world::World,
 };
 
-mod old_clients;
-
 /// All kinds of properties that a pool of DAOS has.
 const ALL: RangeInclusive<u32> = kind::POOL_LABEL..=27;
 
@@ -32,7 +30,7 @@ const SPACE: u64 = 1;
 const REBUILD: u64 = 2;
 const ENABLED: u64 = 4;
 
-/// `daos_pool_info_t` as far as programs of release 0.1.0 have it. Values of two are for the two kinds of media.
+/// `daos_pool_info_t` up to its [`Rebuild`], which a connect leaves alone. Values of two are for the two kinds of media.
 #[repr(C)]
 #[derive(Default)]
 pub struct Info {
@@ -189,7 +187,7 @@ async fn values(world: &World, reply: &PoolQueryReply, kinds: &[u32]) -> Result<
 pub struct Answer {
     info: Out<Info>,
     bits: u64,
-    /// Whether the services are asked about the engines. Otherwise `ranks` gets all of them.
+    /// Whether the services are asked about the engines. Otherwise the pool map tells of them.
     asks_engines: bool,
     rebuild: Out<Rebuild>,
     ranks: Out<*mut Ranks>,
@@ -201,19 +199,6 @@ impl Answer {
     pub fn of_connect(info: *mut Info) -> Self {
         let (rebuild, ranks) = (Out::wanted(ptr::null_mut()), Out::wanted(ptr::null_mut()));
         Self { info: Out::wanted(info), bits: SPACE, asks_engines: false, rebuild, ranks, properties: None }
-    }
-
-    /// # Safety
-    ///
-    /// The info is null, or there and says what is asked for.
-    unsafe fn of_query(info: *mut Info, ranks: *mut *mut Ranks) -> Self {
-        // SAFETY: the caller says so.
-        let bits = if info.is_null() { 0 } else { unsafe { (&raw const (*info).bits).read_unaligned() } };
-        Self { bits, ranks: Out::wanted(ranks), ..Self::of_connect(info) }
-    }
-
-    fn ask(self, pool: u64) -> impl Call {
-        async move |world: Rc<World>| self.fill(&world, &world.get::<Pool>(pool)?.open).await
     }
 
     pub async fn fill(&self, world: &World, pool: &Open) -> Result<(), Fault> {
@@ -244,11 +229,8 @@ impl Answer {
             asked.fill(values(world, &reply, &asked.kinds).await?)?;
         }
         if self.ranks.is_wanted() {
-            let ranks = match (self.asks_engines, self.bits & ENABLED != 0) {
-                (false, _) => engines.all,
-                (true, true) => &engines.all - &engines.disabled,
-                (true, false) => engines.disabled,
-            };
+            let ranks =
+                if self.bits & ENABLED != 0 { &engines.all - &engines.disabled } else { engines.disabled };
             self.ranks.set(
                 Some(Ranks::given(ranks.into_iter().collect()))
                     .filter(|list| !list.is_null())
@@ -269,9 +251,13 @@ unsafe extern "C" fn daos_pool_query2(
 ) -> c_int {
     let rebuild = Out::wanted(if info.is_null() { ptr::null_mut() } else { info.wrapping_add(1).cast() });
     let prepare = || {
+        // SAFETY: C says that the info is null, or there and says what is asked for.
+        let bits = if info.is_null() { 0 } else { unsafe { (&raw const (*info).bits).read_unaligned() } };
         // SAFETY: C says what they are.
-        let (answer, properties) = unsafe { (Answer::of_query(info, ranks), Asked::of(properties, ALL)?) };
-        Ok(Answer { asks_engines: true, rebuild, properties, ..answer }.ask(pool))
+        let properties = unsafe { Asked::of(properties, ALL) }?;
+        let (info, ranks) = (Out::wanted(info), Out::wanted(ranks));
+        let answer = Answer { info, bits, asks_engines: true, rebuild, ranks, properties };
+        Ok(async move |world: Rc<World>| answer.fill(&world, &world.get::<Pool>(pool)?.open).await)
     };
     // SAFETY: the event is the caller's.
     unsafe { begin(Style::Daos, event, prepare) }

@@ -319,8 +319,6 @@ snapshots(daos_handle_t container)
 	EXPECT(count, 1);
 }
 
-#undef daos_pool_query
-
 static void
 state_of_the_pool(void)
 {
@@ -329,7 +327,7 @@ state_of_the_pool(void)
 	daos_prop_t	  *all = daos_prop_alloc(0);
 	d_rank_list_t	  *ranks;
 
-	OK(daos_pool_query2(pool, &ranks, &info, all, NULL));
+	OK(daos_pool_query(pool, &ranks, &info, all, NULL));
 	CHECK(ranks->rl_nr == 1 && info.pi_ndisabled == 0 && info.pi_rebuild_st.rs_state == DRS_NOT_STARTED);
 	CHECK(strcmp(daos_prop_entry_get(all, DAOS_PROP_PO_LABEL)->dpe_str, "tank") == 0);
 	OK(daos_acl_validate(daos_prop_entry_get(all, DAOS_PROP_PO_ACL)->dpe_val_ptr));
@@ -348,15 +346,8 @@ state_of_the_pool(void)
 	CHECK(target.ta_space.s_total[DAOS_MEDIA_NVME] < info.pi_space.ps_space.s_total[DAOS_MEDIA_NVME]);
 	EXPECT(daos_pool_query_target(pool, 2, 0, &target, NULL), -DER_NONEXIST);
 
-	OK(daos_pool_query2(pool, &ranks, NULL, NULL, NULL));
+	OK(daos_pool_query(pool, &ranks, NULL, NULL, NULL));
 	EXPECT(ranks->rl_nr, 0);
-	d_rank_list_free(ranks);
-
-	/* The symbol that programs of release 0.1.0 call stays within their struct. */
-	info.pi_bits			= DPI_REBUILD_STATUS;
-	info.pi_rebuild_st.rs_version = 77;
-	OK(daos_pool_query(pool, &ranks, &info, NULL, NULL));
-	CHECK(ranks->rl_nr == 1 && info.pi_rebuild_st.rs_version == 77);
 	d_rank_list_free(ranks);
 }
 

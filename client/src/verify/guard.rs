@@ -215,8 +215,8 @@ impl<T: Store> ContainerEpochs for Guard<T> {
         self.targets.handle_number()
     }
 
-    async fn public_number(&self) -> Result<u128, DsrError> {
-        self.targets.public_number().await
+    fn public_number(&self) -> u128 {
+        self.targets.public_number()
     }
 
     async fn closed(&self, handles: &[u128]) -> Result<Vec<u128>, DsrError> {

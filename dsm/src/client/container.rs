@@ -1,7 +1,7 @@
 //! An open container: its epochs, snapshots and attributes.
 
 use std::{
-    cell::{Cell, OnceCell},
+    cell::Cell,
     convert::Infallible,
     pin::{Pin, pin},
     rc::Rc,
@@ -91,7 +91,6 @@ struct Inner<E: Env> {
     /// Of a handle that another process has opened: the caller's lost connections when its pool handle was used last.
     losses: Option<Cell<u64>>,
     view: Cell<View>,
-    public_name: OnceCell<Uuid>,
     /// The task that runs stores gathered changes.
     stores_gathered: Cell<bool>,
     witnesses: Witnesses,
@@ -163,7 +162,6 @@ impl<E: Env> ContainerHandle<E> {
             capabilities: opened.capabilities,
             held: Cell::new(opened.epochs.lhe),
             losses: None,
-            public_name: OnceCell::new(),
             stores_gathered: Cell::new(false),
             witnesses: Witnesses::default(),
         })))
@@ -202,7 +200,6 @@ impl<E: Env> ContainerHandle<E> {
             held,
             losses,
             view,
-            public_name: OnceCell::new(),
             stores_gathered: Cell::new(false),
             witnesses: Witnesses::default(),
         })))
@@ -387,16 +384,9 @@ impl<E: Env> ContainerHandle<E> {
         }
     }
 
-    /// Names the handle in records that others read, and to [`closed`](Self::closed). It never changes.
-    ///
-    /// It is the handle's [alias](crate::alias), unless the system still takes aliases for closed handles: then it is the handle.
-    pub async fn public_name(&self) -> Result<Uuid, DsmError> {
-        if let Some(name) = self.0.public_name.get() {
-            return Ok(*name);
-        }
-        let alias = alias_of(self.0.handle);
-        let is_known = Box::pin(self.closed(vec![alias])).await?.is_empty();
-        Ok(*self.0.public_name.get_or_init(|| if is_known { alias } else { self.0.handle }))
+    /// The handle's [alias](crate::alias). It names the handle in records that others read, and to [`closed`](Self::closed).
+    pub fn public_name(&self) -> Uuid {
+        alias_of(self.0.handle)
     }
 
     /// Which of these handles of the same container are closed. None of those is ever open again.

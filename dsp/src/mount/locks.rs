@@ -91,7 +91,7 @@ impl<E: Env> Inner<E> {
         let local = self.locks_of(file);
         let changed = async {
             let _one = local.turn.acquire().await;
-            let own = Held { handle: self.shared.targets.public_number().await?, kind, lock };
+            let own = Held { handle: self.shared.targets.public_number(), kind, lock };
             if let Some(outcome) = self.change_kept(&local, call, own) {
                 return outcome;
             }

@@ -213,7 +213,7 @@ impl<T: Store> File<T> {
 
     async fn change_locks(&self, call: LockCall, lock: FileLock) -> Result<Option<FileLock>, FsError> {
         let shared = &self.0.shared;
-        let own = Held { handle: shared.targets.public_number().await?, kind: LockKind::Range, lock };
+        let own = Held { handle: shared.targets.public_number(), kind: LockKind::Range, lock };
         shared.change_locks(self.object(), call, own).await
     }
 }

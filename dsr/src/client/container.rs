@@ -267,8 +267,8 @@ impl<E: Env> ContainerEpochs for Container<E> {
         self.handle().handle().as_u128()
     }
 
-    async fn public_number(&self) -> Result<u128, DsrError> {
-        Ok(self.handle().public_name().await?.as_u128())
+    fn public_number(&self) -> u128 {
+        self.handle().public_name().as_u128()
     }
 
     async fn closed(&self, handles: &[u128]) -> Result<Vec<u128>, DsrError> {

@@ -199,8 +199,8 @@ pub trait ContainerEpochs: Clone + 'static {
     fn handle_number(&self) -> u128;
 
     /// Names the handle in records that others read, where its number would give them its rights. [`closed`](Self::closed) takes both.
-    fn public_number(&self) -> impl Future<Output = Result<u128, DsrError>> {
-        std::future::ready(Ok(self.handle_number()))
+    fn public_number(&self) -> u128 {
+        self.handle_number()
     }
 
     /// Which of these handles of the same container are closed. They stay so.

@@ -92,7 +92,7 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
         "events" | "notices" | "findings" | "members_removed" | "s3_users" | "node_list" => {
             encode(&EventsRequest { identity, after: None })
         }
-        "system_properties" | "all_properties" => encode(&PropertiesRequest { identity, change: None }),
+        "all_properties" => encode(&PropertiesRequest { identity, change: None }),
         "node" | "reshape" => encode(&NodeCall { identity, rank, request: NodeRequest::Vitals }),
         "contacts" => Vec::new(),
         "set_replicas" => encode(&SetReplicas { identity, ranks: None }),

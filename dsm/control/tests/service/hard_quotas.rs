@@ -559,40 +559,6 @@ fn history_that_has_given_way_is_not_reported() {
     });
 }
 
-/// Its mounts gather writes by the free space of targets, and lost those beyond a quota.
-#[test]
-fn a_writer_of_release_0_2_0_is_told_no_more_free_space_than_its_quota_leaves() {
-    let site = Site::with(QuotaSubject::Group(GROUP));
-    site.as_user(&site.bob, async |pool| write(&make(pool, "b", History::None).await, 0, 0, PIECE).await)
-        .expect("written");
-    site.alice(async |pool| write(&make(pool, "a", History::None).await, 0, 0, PIECE).await)
-        .expect("written");
-    // Root has no quota, and serves the mount.
-    site.cluster.run(&site.root, |client| async move {
-        let (pool, endpoint) = (connect(&client).await.expect("connected"), client.caller.endpoint());
-        let peer = endpoint.connect(&client.address).await.expect("reached");
-        let free = |reply: PoolQueryReply| {
-            reply.space.iter().map(|target| target.scm_bytes_free + target.block_bytes_free).max()
-        };
-        let told = async || {
-            let opcode = Opcode::new(module::POOL, daos_dsm::rpc::pool::QUERY);
-            let call = Call { opcode, handle: pool.handle(), ..Call::default() };
-            let body = control::encode(&PoolQuery { map_version: pool.map().version(), space: true });
-            let reply = endpoint.call(peer, &call, &[&body]).await.expect("told");
-            free(control::decode(reply.body()).expect("a reply")).expect("targets")
-        };
-        let give = client.service.container_set_owner(name("tank"), name("a"), Some(0), None);
-        give.await.expect("given");
-        let _reader = pool.container_open(name("a"), OpenOptions::READ).await.expect("opened");
-        assert!(told().await > 8 * QUOTA);
-        let io = open(&pool, "a").await;
-        assert!((QUOTA - 3 * PIECE..QUOTA - 2 * PIECE).contains(&told().await));
-        fill(&io, 1).await;
-        assert!(told().await < PIECE + 1000);
-        assert!(free(pool.query(true).await.expect("told")) > Some(8 * QUOTA), "this release knows quotas");
-    });
-}
-
 #[test]
 fn gifts_do_not_get_round_the_usual_limit_of_containers() {
     let mut site = Site::new(0, 64 << 20);

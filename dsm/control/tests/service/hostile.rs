@@ -71,7 +71,7 @@ impl Hostile {
     async fn open(&self, pool_handle: Uuid, container: Name, handle: Uuid) -> Result<(), RpcError> {
         let capabilities = Capabilities::READ.with(Capabilities::WRITE);
         let request = ContainerOpen { pool_handle, container, capabilities, hold: true, shared: false };
-        self.container(container::OPEN, handle, &request).await
+        self.container(container::OPEN_LEVELLED, handle, &request).await
     }
 }
 
@@ -154,7 +154,7 @@ fn the_metadata_container_is_out_of_reach() {
             request: 0,
         };
         assert_eq!(
-            status(hostile.container(container::CREATE, handle, &create).await),
+            status(hostile.container(container::CREATE_LEVELLED, handle, &create).await),
             Status::NOT_PERMITTED
         );
         let open = hostile.open(handle, Name::Uuid(RESERVED), opened).await;
@@ -195,7 +195,7 @@ fn a_handle_is_open_in_one_pool_only() {
             acl: None,
             request: 0,
         };
-        hostile.container(container::CREATE, b, &create).await.unwrap();
+        hostile.container(container::CREATE_LEVELLED, b, &create).await.unwrap();
         hostile.open(a, name("box"), handle).await.unwrap();
         let write = async |value: &[u8]| {
             let mut body = Vec::new();

@@ -10,11 +10,9 @@ use daos_dsm::{
         object::{EnumerateKind, UpdateRecord, flags},
     },
 };
-use daos_dsm_control::ServiceConfig;
 use daos_dsm_target::own_object;
 use daos_types::{Among, Epoch, ObjectType, Reach, Start};
 use daos_xstream::rpc::Status;
-use daos_xstream_sim::{Config, Loss, Simulation};
 
 use crate::{common::*, timed};
 
@@ -73,39 +71,17 @@ fn the_alias_of_a_handle_never_changes() {
     assert_eq!(alias_of(handle).to_string(), "01234635-2fa4-87d0-8cc8-93109558a2f2");
 }
 
-/// Locks of old mounts have the handle, and those of new ones its alias.
+/// A stored lock names its holder by the handle or by its alias.
 #[test]
 fn a_handle_and_its_alias_close_together() {
     let cluster = Cluster::new(1);
     cluster.run(&cluster.client(), |client| async move {
         client.make().await;
         let (writer, reader) = (client.open(OpenOptions::WRITE).await, client.open(OpenOptions::READ).await);
-        let names = vec![writer.handle(), writer.public_name().await.expect("a name")];
+        let names = vec![writer.handle(), writer.public_name()];
         assert_ne!(names[0], names[1]);
         assert!(reader.closed(names.clone()).await.expect("an answer").is_empty());
         writer.close().await.expect("closed");
         assert_eq!(reader.closed(names.clone()).await.expect("an answer"), names);
     });
-}
-
-/// A leader of the last release takes an alias for a closed handle, and its clients would break the lock.
-#[test]
-fn aliases_wait_for_feature_level_2() {
-    let sim = Simulation::new(1, Config::default());
-    let engine = sim.add_node(2);
-    engine.trust();
-    let config = daos_sim_engine::member(std::slice::from_ref(&engine), 0, &ServiceConfig::default());
-    let mut cluster = Cluster { sim, engine, config };
-    for level in [1, 2] {
-        cluster.config.system.as_mut().expect("a member").feature_level = Some(level);
-        cluster.restart(Loss::Process);
-        cluster.run(&cluster.client(), move |client| async move {
-            if level == 1 {
-                client.make().await;
-            }
-            let open = client.open(OpenOptions::READ).await;
-            let wanted = if level == 1 { open.handle() } else { alias_of(open.handle()) };
-            assert_eq!(open.public_name().await.expect("a name"), wanted);
-        });
-    }
 }

@@ -213,7 +213,7 @@ fn a_target_hears_of_a_handle_when_it_is_settled() {
             let opened = async {
                 let endpoint = client.caller.endpoint();
                 let peer = endpoint.connect(&address[0]).await.expect("connected");
-                let opcode = Opcode::new(module::CONTAINER, container::OPEN);
+                let opcode = Opcode::new(module::CONTAINER, container::OPEN_LEVELLED);
                 let call = Call { opcode, handle, timeout: Duration::from_secs(10), ..Call::default() };
                 endpoint.call(peer, &call, &[&control::encode(&open)]).await.expect("opened");
                 std::future::pending::<()>().await;

@@ -133,7 +133,6 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         management::NODE_REVOKE => any::<NodeRevoke>,
         management::S3 => any::<(Identity, S3Request)>,
         management::CONTAINER_SET_OWNER => any::<ContainerSetOwner>,
-        management::SYSTEM_PROPERTIES => any::<PropertiesRequest>,
         management::ALL_PROPERTIES => any::<PropertiesRequest>,
         management::NODE => any::<NodeCall>,
         management::RESHAPE => any::<NodeCall>,
@@ -164,14 +163,12 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         pool::SWAP_ACL => any::<SwapAcl>,
     }
     CONTAINER, Pool, OK {
-        container::CREATE => any::<ContainerCreate>,
         container::CREATE_LEVELLED => any::<ContainerCreate>,
         container::CREATE_COPY => any::<ContainerCreate>,
         container::DESTROY => any::<ContainerDestroy>,
         container::LOOKUP => any::<ContainerLookup>,
     }
     CONTAINER, NewHandle, OK {
-        container::OPEN => any::<ContainerOpen>,
         container::OPEN_LEVELLED => any::<ContainerOpen>,
         container::OPEN_CLAIMED => any::<(ContainerOpen, bool)>,
         container::OPEN_WITH_MODE => any::<(ContainerOpen, OpenMode)>,
@@ -202,7 +199,6 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         container::SWAP_ACL => any::<SwapAcl>,
         container::SET_OWNER => any::<SetOwner>,
         container::LEVEL_MAKE => |draft| vec![draft.memory.pick(&[0, 0, 1, 2, u8::MAX])],
-        container::COPY_GET => any::<()>,
         container::COPY_GET_WHOLE => any::<()>,
         container::COPY_SET => any::<CopySet>,
         container::FORGET_NOTES => any::<()>,

@@ -353,7 +353,9 @@ fn a_participant_takes_a_new_container_with_the_uuid_of_a_destroyed_one() {
             let (pool, uuid, properties) = (old.pool(), old.container(), ContainerProperties::default());
             pool.container_destroy(name("box"), true).await.expect("destroyed");
             let request = ContainerCreate { uuid, label: None, properties, acl: None, request: 0 };
-            call::<()>(&env, &engines, (procedures::CREATE, pool.handle()), &request).await.expect("made");
+            call::<()>(&env, &engines, (procedures::CREATE_LEVELLED, pool.handle()), &request)
+                .await
+                .expect("made");
             let handle = pool.container_open(Name::Uuid(uuid), OpenOptions::WRITE).await.expect("opened");
             let (container, records) = (Container::new(&handle), [(&b"key"[..], &b"value"[..])]);
             let steps = [0, 3].map(|ordinal| Step {
