@@ -61,15 +61,14 @@ struct Site {
 }
 
 impl Site {
-    /// An engine with `tank/box`, which belongs to `OWNER`. A `feature_level` makes it a system.
-    fn new(seed: u64, feature_level: Option<u32>) -> Self {
+    /// An engine with `tank/box`, which belongs to `OWNER`.
+    fn new(seed: u64, is_system: bool) -> Self {
         let sim = Simulation::new(seed, Config::default());
         let (engine, clock) = (sim.add_node(2), sim.clone());
         let mut config = ServiceConfig::default();
-        if feature_level.is_some() {
+        if is_system {
             engine.trust();
             config = daos_sim_engine::member(std::slice::from_ref(&engine), 0, &config);
-            config.system.as_mut().expect("a member").feature_level = feature_level;
         }
         let (latency, exists, lines) = Default::default();
         let disk = Disk { now: Rc::new(move || clock.elapsed()), latency, exists, lines };
@@ -142,7 +141,7 @@ impl Site {
 
 /// Crashes the engine at ever later moments of a destruction, until the container is gone. Returns whether the log names its author.
 fn names_who_destroys(seed: u64, has_canary: bool) -> bool {
-    let site = Site::new(seed, (seed % 2 == 1).then_some(2));
+    let site = Site::new(seed, seed % 2 == 1);
     if has_canary {
         site.cluster.sim.plant(UNAWAITED_AUDIT);
     }
@@ -180,7 +179,7 @@ fn a_change_before_its_line_is_noticed() {
 
 #[test]
 fn a_log_that_hangs_holds_up_no_change_for_long() {
-    let site = Site::new(1, None);
+    let site = Site::new(1, false);
     site.disk.latency.set(Duration::from_secs(3600));
     let before = site.cluster.sim.elapsed();
     site.cluster.run(&site.user(OWNER), |client| async move {
@@ -191,7 +190,7 @@ fn a_log_that_hangs_holds_up_no_change_for_long() {
 
 #[test]
 fn lines_hold_no_handle_and_no_value_and_data_adds_none() {
-    let site = Site::new(1, None);
+    let site = Site::new(1, false);
     let handles = site.cluster.run(&site.user(OWNER), |client| async move {
         let open = client.open(OpenOptions::NO_TRANSACTION).await;
         put(&open.objects(), 0, open.held().0, "key", b"value").await.expect("written");
@@ -213,7 +212,7 @@ fn lines_hold_no_handle_and_no_value_and_data_adds_none() {
 /// The services answer a repeated destruction with success, whoever asks.
 #[test]
 fn a_stranger_is_never_the_author() {
-    let site = Site::new(1, None);
+    let site = Site::new(1, false);
     site.let_all_read_the_pool();
     let destroy = |uid, container: Name| {
         site.cluster.run(&site.user(uid), |client| async move {
@@ -238,7 +237,7 @@ fn a_stranger_is_never_the_author() {
 /// The caller chooses the number, and the services answer a known one with success.
 #[test]
 fn a_request_with_a_used_number_is_not_logged_as_done() {
-    let site = Site::new(1, None);
+    let site = Site::new(1, false);
     site.cluster.run(&site.user(OWNER), |client| async move {
         let (connected, endpoint) = (client.connect().await, client.caller.endpoint());
         let opcode = Opcode::new(module::POOL, pool::SET_ACL);
@@ -257,7 +256,7 @@ fn a_request_with_a_used_number_is_not_logged_as_done() {
 /// Each command of a user with `r` alone left a denial, since clients first ask for `rw`.
 #[test]
 fn the_first_try_of_a_reader_is_no_denial() {
-    let site = Site::new(1, None);
+    let site = Site::new(1, false);
     let denials_after = |asked: Capabilities| {
         site.cluster.run(&site.user(STRANGER), move |client| async move {
             assert!(client.service.pool_connect(name("tank"), asked).await.is_err());
@@ -273,7 +272,7 @@ fn the_first_try_of_a_reader_is_no_denial() {
 #[test]
 fn a_flood_of_denials_is_counted_and_hides_no_other_user() {
     const FLOOD: u64 = 2000;
-    let site = Site::new(1, None);
+    let site = Site::new(1, false);
     let knock = |uid, count| {
         site.cluster.run(&site.user(uid), move |client| async move {
             for _ in 0..count {
@@ -293,7 +292,7 @@ fn a_flood_of_denials_is_counted_and_hides_no_other_user() {
 
 #[test]
 fn a_flood_of_changes_is_slowed_down_and_logged_whole() {
-    let site = Site::new(1, None);
+    let site = Site::new(1, false);
     let flooder = site.user(OWNER);
     let made = site.flood(&flooder, 16 << 20);
     let (bytes, before) = (site.bytes(), made.get());
@@ -308,7 +307,7 @@ fn a_flood_of_changes_is_slowed_down_and_logged_whole() {
 /// A gateway makes its users' changes as root.
 #[test]
 fn root_manages_the_system_beyond_its_budget() {
-    let site = Site::new(1, None);
+    let site = Site::new(1, false);
     site.cluster.run(&site.user(OWNER), |client| async move {
         let acl = "A::OWNER@:rwcdtTaAo\nA::0@:rwcdtTaAo".parse().expect("a list");
         client.connect().await.set_acl(acl).await.expect("set");
@@ -324,22 +323,4 @@ fn root_manages_the_system_beyond_its_budget() {
     });
     let took = site.cluster.sim.elapsed() - began;
     assert!(took < Duration::from_millis(200), "{took:?}");
-}
-
-/// The last release refuses a folder that has an audit log.
-#[test]
-fn the_log_is_created_at_feature_level_2() {
-    let mut site = Site::new(1, Some(1));
-    assert!(!site.disk.exists() && !site.lines(&json!({"action": "pool_create"})).is_empty());
-    site.cluster.config.system.as_mut().expect("a member").feature_level = Some(2);
-    site.crash();
-    site.cluster.run(&site.user(OWNER), |client| async move {
-        client
-            .connect()
-            .await
-            .container_create(None, ContainerProperties::default(), None)
-            .await
-            .expect("made");
-    });
-    assert!(site.disk.exists());
 }

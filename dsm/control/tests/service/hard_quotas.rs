@@ -575,23 +575,6 @@ fn gifts_do_not_get_round_the_usual_limit_of_containers() {
 }
 
 #[test]
-fn users_have_no_limits_before_an_administrator_can_lift_them() {
-    let sim = Simulation::new(0, Config::default());
-    let engine = sim.add_node(2);
-    engine.trust();
-    let mut config = daos_sim_engine::member(std::slice::from_ref(&engine), 0, &ServiceConfig::default());
-    config.system.as_mut().expect("a member").feature_level = Some(1);
-    config.limits.user_handles = 1;
-    let cluster = Cluster { sim, engine, config };
-    cluster.start();
-    cluster.run(&cluster.client(), |client| async move {
-        client.make().await;
-        let _first = client.connect().await;
-        connect(&client).await.expect("a second connection");
-    });
-}
-
-#[test]
 fn a_mount_gets_its_own_count_anew_and_those_of_other_containers_once_a_second() {
     let site = Site::with(QuotaSubject::User(ALICE));
     site.alice(async |pool| {

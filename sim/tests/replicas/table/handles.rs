@@ -5,8 +5,9 @@ use daos_dsm::{
     rpc::{
         container as procedures,
         control::{ContainerCreate, ContainerOpen, ContainerOpened, PropertiesSet},
+        engine::{Asked, procedure},
         module,
-        target::{Answer, Order},
+        target::{Answer, Order, Question},
     },
 };
 use daos_dsm_base::{handle_canaries::*, recent::KNOWN_MAX};
@@ -396,51 +397,18 @@ fn a_late_repetition_of_an_open_does_not_bring_a_closed_handle_back() {
     });
 }
 
-#[test]
-fn handles_are_told_to_all_vpools_until_all_engines_are_upgraded() {
-    let system = System::with_copies(0, ENGINES, 1);
-    let install = |rank: usize, level: u32| {
-        system.owner.feature_levels[rank].set(Some(level));
-        system.restart(rank);
-        system.run(Duration::from_secs(5));
-    };
-    system.engines.iter().for_each(|engine| engine.kill(Loss::Power));
-    system.owner.feature_levels.iter().for_each(|level| level.set(Some(2)));
-    system.replace_disks(&[0, 1, 2]);
-    system.run(Duration::from_secs(5));
-    system.make_pool(&[0, 1, 2]);
-    let user = User::new(&system);
-    let mut older = Vec::new();
-    for rank in 0..ENGINES {
-        let before = system.installed();
-        older.push(user.open([0]));
-        assert_eq!(system.installed() - before, u64::from(VPOOLS));
-        install(rank, 3);
-        system.await_rest();
-    }
-    assert_eq!(system.orders_of(|| user.close(&user.open([0]))), 1);
-    for handle in older {
-        assert!((0..VPOOLS).all(|ordinal| user.writes(&handle, ordinal)));
-        user.close(&handle);
-        assert!((0..VPOOLS).all(|ordinal| !user.writes(&handle, ordinal)));
-    }
-}
-
-/// Each engine learns of the new feature level with its next lease, and asks in the old form until then.
+/// An engine of 0.4.0 asks so until a grant has told it the feature level. Any of its vpools may then have the handle.
 #[test]
 fn a_question_without_a_name_makes_a_handle_wide() {
     check_with_canary(UNNAMED_ASKER, |seed, defect| {
         let system = system(seed, 1, defect);
-        for host in system.hosts(1) {
-            let told = system
-                .sim
-                .block_on(&system.engines[1], async move |_| host.obey(Order::FeatureLevel(0)).await);
-            told.expect("it ends").expect("told");
-        }
-        let (user, ordinal) = (User::new(&system), system.served_by(1));
-        let handle = user.open([ordinal]);
-        user.close(&handle);
-        assert!(!user.writes(&handle, ordinal), "a closed handle has written");
+        let user = User::new(&system);
+        let handle = user.open([]);
+        let asked =
+            Asked { rank: 1, life: system.hosts(1)[0].life(), question: Question::Handle(handle.handle()) };
+        let opcode = Opcode::new(module::ENGINE, procedure::QUESTION);
+        assert_eq!(super::joins::ask_leader(&system, opcode, daos_dsm::rpc::control::encode(&asked)), Ok(()));
+        assert_eq!(system.orders_of(|| user.close(&handle)), u64::from(VPOOLS));
     });
 }
 

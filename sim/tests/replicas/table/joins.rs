@@ -1,4 +1,4 @@
-//! Who must not join: an incarnation that has ended, and an engine of the release before tables.
+//! Who must not join: an incarnation that has ended, and an engine that cannot list its replicas.
 
 use daos_dsm::rpc::{
     control::encode,
@@ -10,7 +10,7 @@ use daos_xstream::rpc::{Call, Opcode};
 use super::*;
 
 /// The status with which the leader answers an engine.
-fn ask_leader(system: &System, opcode: Opcode, body: Vec<u8>) -> Result<(), Status> {
+pub(super) fn ask_leader(system: &System, opcode: Opcode, body: Vec<u8>) -> Result<(), Status> {
     let (engine, leader) = (system.sim.add_node(1), system.engines[system.leader()].address(0));
     engine.trust();
     let asked = system.sim.block_on(&engine, async move |env| {
@@ -86,14 +86,6 @@ fn a_late_join_of_an_ended_incarnation_moves_no_primary() {
     let answer = ask_leader(&system, Opcode::new(module::ENGINE, procedure::JOIN), late);
     system.run(Duration::from_secs(1));
     assert_eq!((answer, system.owner.takeovers.take()), (Err(Status::STALE_HANDLE), Vec::new()));
-}
-
-#[test]
-fn an_engine_of_the_first_release_neither_joins_nor_votes() {
-    let system = System::new(0, ENGINES);
-    let ask = |module, procedure| ask_leader(&system, Opcode::new(module, procedure), Vec::new());
-    assert_eq!(ask(module::ENGINE, 3), Err(Status::NOT_PERMITTED));
-    assert_eq!([ask(module::REPLICA, 0), ask(module::REPLICA, 1)], [Err(Status::NO_SUCH_PROCEDURE); 2]);
 }
 
 #[test]
