@@ -1,7 +1,7 @@
 //! Reads and writes of one file through the Rust API, for `bench/bandwidth.py`: `transfers POOL CONTAINER`.
 //!
 //! Each line of its input is `read|write BYTES CALLS DEPTH SPAN`: so many calls of so many bytes, `DEPTH` at a time, in order within the
-//! first `SPAN` bytes. It prints a line when it is ready, and after each. It uses only what release 0.3.0 has, because it is built there too.
+//! first `SPAN` bytes. It prints a line when it is ready, and after each. It uses only what the last release has, because it is built there too.
 #![forbid(unsafe_code)]
 
 use std::{cell::RefCell, env, io};

@@ -1,6 +1,6 @@
 //! The identities of snapshots in streams and copies. They keep a copy from mixing two pasts of its source.
 //!
-//! A stream has them as its first attribute, so that release 0.2.0 still receives it.
+//! A stream has them as its first attribute.
 
 use daos_dsm::rpc::{control, history::SnapshotIdentity};
 use daos_types::Epoch;
@@ -27,7 +27,7 @@ impl Lineage {
         (self != Self::default()).then(|| Frame::Attribute(ATTRIBUTE.to_owned(), value))
     }
 
-    /// What the frame behind `header` says. Release 0.2.0 stores the attribute, and passes it on in streams that it is not about.
+    /// What the frame behind `header` says. A copy may have the attribute stored by release 0.2.0, and pass it on in streams that it is not about.
     pub fn of(header: &Header, frame: &Frame) -> Self {
         let found = match frame {
             Frame::Attribute(name, value) if name == ATTRIBUTE => {

@@ -47,7 +47,7 @@ pub struct Received {
     pub source_epoch: Epoch,
     /// What was changed.
     pub traffic: Traffic,
-    /// The stream is incremental, and only the epoch of its base could be compared: that was no snapshot, or release 0.2.0 took part.
+    /// The stream is incremental, and only the epoch of its base could be compared: that was no snapshot, or the stream or copy was stored by release 0.2.0.
     pub is_base_unchecked: bool,
 }
 

@@ -93,7 +93,7 @@ fn a_copy_that_fails_removes_only_its_own_file() {
     });
 }
 
-/// Programs of release 0.2.0 rely on that, although such a handle cannot find the new entry.
+/// A handle from `File::open` cannot find the new entry, but its array stays the same.
 #[test]
 fn a_chunk_reaches_a_file_that_another_client_has_moved() {
     Cluster::new(1).run(|client| async move {

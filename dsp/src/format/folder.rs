@@ -24,9 +24,9 @@ pub(crate) const ALIVE: &[u8] = b"alive";
 /// akey below it: the object IDs of its parts, 24 bytes each.
 pub(crate) const PARTS: &[u8] = b"parts";
 /// akey below it: the object ID of the folder that has its entry, and its name there. A part has that of its folder, and no name.
-/// Clients of release 0.1.0 do not keep it up.
+/// It is missing or outdated in folders stored or moved by release 0.1.0.
 pub(crate) const UP: &[u8] = b"up";
-/// akey below it: each subfolder has an [`index_key`]. Folders of release 0.1.0 lack it.
+/// akey below it: each subfolder has an [`index_key`]. Folders stored by release 0.1.0 lack it.
 const INDEXED: &[u8] = b"indexed";
 /// What a new folder or part has below [`OWN_DKEY`].
 pub(crate) const NEW_FOLDER: &[Record<'static>] = &[(ALIVE, b"1"), (INDEXED, b"1")];

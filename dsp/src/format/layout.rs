@@ -62,7 +62,7 @@ pub(crate) const UNCOUNTED_BYTES: u32 = 1 << 16;
 pub(crate) const UNCOUNTED_FILE: u32 = 1 << 17;
 /// Another: the file was cut, and its array may have stored a width before.
 pub(crate) const WAS_WIDE: u32 = 1 << 18;
-/// The type in the mode of an entry that points to the table of links. No file has it, so release 0.1.0 refuses the entry.
+/// The type in the mode of an entry that points to the table of links. No file has it.
 pub(crate) const POINTER_MODE: u32 = 0o160_000;
 
 /// In the number of a file's ID: the bits from [`HOME_SHIFT`] on are the ordinal of its home.

@@ -13,7 +13,7 @@ use crate::{FsError, file::FIRST_BLOCK_BYTES_MAX, format::stored::Form};
 pub(crate) const PARAMETERS: &[u8] = b"parameters";
 /// akey: first object number that was given to nobody, 8 bytes.
 pub(crate) const NEXT_NUMBER: &[u8] = b"next";
-/// akey: if it has a value, new files get the dynamic form of the file class. Releases up to 0.3.0 do not look for it.
+/// akey: if it has a value, new files get the dynamic form of the file class. File systems stored by releases up to 0.3.0 lack it.
 pub(crate) const DYNAMIC: &[u8] = b"dynamic";
 
 const MAGIC: [u8; 8] = *b"DAOS-DSP";

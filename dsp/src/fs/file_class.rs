@@ -1,7 +1,7 @@
 //! The class of a new file for which neither its maker nor its folder names one.
 //!
 //! The superblock's class never changes, because the IDs of the tables of links and locks contain it. So an akey beside it says that
-//! files get its dynamic form. Older clients go on making files of the fixed form, and read both.
+//! files get its dynamic form. Stored files of the fixed form stay as they are.
 
 use daos_dsr::{class, client::Record};
 use daos_types::{Epoch, ObjectClass};

@@ -135,7 +135,7 @@ impl<T: Store> Shared<T> {
         Ok(Turn::new(self.ticket()?, guards))
     }
 
-    /// To be called before a change that release 0.1.0 would misread. Its clients then refuse to mount the file system.
+    /// Raises the version of a superblock stored by release 0.1.0. To be called before a change that its format lacks.
     pub(crate) async fn use_features(&self) -> Result<(), FsError> {
         if self.is_timed() && !self.has_homes.get() {
             let records = [(PARAMETERS, &self.superblock.encode(true)[..])];

@@ -91,7 +91,7 @@ impl<E: Env> Fs<Container<E>> {
     /// an epoch in which nothing changes any more.
     ///
     /// It costs what has changed, except in two cases that scan all entries. One is a changed file that has several names, or is being
-    /// written in both states. The other is a folder of a transactional container, or of release 0.1.0.
+    /// written in both states. The other is a folder of a transactional container, or one stored by release 0.1.0.
     pub fn changes_until(
         &self,
         later: &Self,

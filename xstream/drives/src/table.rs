@@ -62,7 +62,7 @@ pub enum Record {
         from: String,
         to: String,
     },
-    /// A drive has more clusters than its label says. This and the next records need feature level 2.
+    /// A drive has more clusters than its label says.
     Grown {
         drive: u8,
         clusters: u32,

@@ -71,7 +71,7 @@ impl<E: Env> Witness<E> {
         let copy = |offset: u64| {
             let (state, payload) =
                 frame::decode(engine, &bytes.as_slice()[offset as usize..][..BLOCK_BYTES])?;
-            // Release 0.2.0 writes no payload.
+            // A frame stored by release 0.2.0 has no payload.
             Some((state, postcard::from_bytes::<Floors>(payload).unwrap_or_default(), offset))
         };
         let (newest, floors, offset) = copy(0).max(copy(BLOCK)).unwrap_or_default();

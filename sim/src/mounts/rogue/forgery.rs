@@ -175,52 +175,52 @@ async fn read(
         };
     }
     let readers = readers! {
-            "du" => scan().await?.usage(GroupBy::Folder(2), |_| {}).await?,
-            "paths" => {
-                let files = container.mount().await?;
-                for path in FILES.into_iter().chain(["/d/link", "/d/symlink/large"]) {
-                    let _ = (files.read_file(path).await, container.versions(path).await);
+        "du" => scan().await?.usage(GroupBy::Folder(2), |_| {}).await?,
+        "paths" => {
+            let files = container.mount().await?;
+            for path in FILES.into_iter().chain(["/d/link", "/d/symlink/large"]) {
+                let _ = (files.read_file(path).await, container.versions(path).await);
+            }
+        },
+        "changes" => {
+            let mut changes = container.path_changes(honest, forged).await?;
+            while !changes.next(100).await?.is_empty() {}
+        },
+        "copy" => {
+            let into = pool.container_open("copied", OpenOptions::WRITE).await?;
+            let trust = Trust::between(container, &into).await;
+            between_with(container, b"/", &into, b"/", CopyOptions::default(), trust, |_| {}).await?
+        },
+        "stream" => for (epoch, since) in [(honest, None), (forged, Some(honest))] {
+            let mut sending = container.send(epoch, since).await?;
+            pool.container_receive("received", async || sending.next().await, |_| {}).await?;
+        },
+        "quotas" => {
+            let files = container.mount().await?;
+            for quota in files.quotas().await? {
+                if let Account::Folder(folder) = quota.account {
+                    let _ = (files.path_of_account(folder).await, files.folder_usage(folder).await);
                 }
-            },
-            "changes" => {
-                let mut changes = container.path_changes(honest, forged).await?;
-                while !changes.next(100).await?.is_empty() {}
-            },
-            "copy" => {
-                let into = pool.container_open("copied", OpenOptions::WRITE).await?;
-                let trust = Trust::between(container, &into).await;
-    between_with(container, b"/", &into, b"/", CopyOptions::default(), trust, |_| {}).await?
-            },
-            "stream" => for (epoch, since) in [(honest, None), (forged, Some(honest))] {
-                let mut sending = container.send(epoch, since).await?;
-                pool.container_receive("received", async || sending.next().await, |_| {}).await?;
-            },
-            "quotas" => {
-                let files = container.mount().await?;
-                for quota in files.quotas().await? {
-                    if let Account::Folder(folder) = quota.account {
-                        let _ = (files.path_of_account(folder).await, files.folder_usage(folder).await);
-                    }
-                }
-                files.folders_of_linked(files.stat(FILES[2]).await?.object).await?
-            },
-            "accounting" => container.mount().await?.account(&mut |_| {}).await?,
-            "mount" => {
-                let mount = mount(container.mount().await?, known.is_reader);
-                walk(&mount).await;
-                mount.end().await?
-            },
-            "accounting again" => container.mount().await?.account(&mut |_| {}).await?,
-            "restore" => Restore::new(container, forged, b"/d", Some(b"/restored")).await?.run(|_| {}).await?,
-            "removal" => container.mount().await?.remove_tree("/a").await?,
-            "purge" => {
-                let (mut scan, mut purge) = (scan().await?, container.mount().await?.purge()?);
-                while let Some(found) = scan.next().await? {
-                    purge.remove(&found).await?;
-                }
-            },
-            "rollback" => pool.container_rollback(FORGED, forged, true, |_| {}).await?,
-        };
+            }
+            files.folders_of_linked(files.stat(FILES[2]).await?.object).await?
+        },
+        "accounting" => container.mount().await?.account(&mut |_| {}).await?,
+        "mount" => {
+            let mount = mount(container.mount().await?, known.is_reader);
+            walk(&mount).await;
+            mount.end().await?
+        },
+        "accounting again" => container.mount().await?.account(&mut |_| {}).await?,
+        "restore" => Restore::new(container, forged, b"/d", Some(b"/restored")).await?.run(|_| {}).await?,
+        "removal" => container.mount().await?.remove_tree("/a").await?,
+        "purge" => {
+            let (mut scan, mut purge) = (scan().await?, container.mount().await?.purge()?);
+            while let Some(found) = scan.next().await? {
+                purge.remove(&found).await?;
+            }
+        },
+        "rollback" => pool.container_rollback(FORGED, forged, true, |_| {}).await?,
+    };
     let clock = container.env().clock();
     for (name, reader) in readers {
         known.model.log(|| format!("reader: {name}"));

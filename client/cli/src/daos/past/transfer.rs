@@ -157,7 +157,7 @@ pub(super) fn received_answer(received: &Received, bar: &Bar) -> Answer {
     let Received { epoch, name, source_epoch, traffic, is_base_unchecked, .. } = received;
     if *is_base_unchecked {
         warn(
-            "daos: the stream's base has no identity, as with release 0.2.0; if the source was restored from a backup since, make a new copy",
+            "daos: the stream's base has no identity, as in streams and copies stored by release 0.2.0; if the source was restored from a backup since, make a new copy",
         );
     }
     let shown = name.as_ref().map_or_else(|| format!("of epoch {epoch}"), ToString::to_string);
