@@ -3,12 +3,11 @@
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
-    time::Duration,
 };
 
 use daos::{Client, ClientEnv, fs::mount::Seen};
 use daos_program::output::Failure;
-use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time, sync::Semaphore, timeout};
+use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time, sync::Semaphore};
 use serde_json::json;
 
 use crate::{

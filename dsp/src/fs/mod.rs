@@ -135,7 +135,7 @@ impl<T: Store> Shared<T> {
         Ok(Turn::new(self.ticket()?, guards))
     }
 
-    /// Raises the version of a superblock stored by release 0.1.0. To be called before a change that its format lacks.
+    /// Sets the feature of homes and links in the stored superblock. To be called before a change that needs it.
     pub(crate) async fn use_features(&self) -> Result<(), FsError> {
         if self.is_timed() && !self.has_homes.get() {
             let records = [(PARAMETERS, &self.superblock.encode(true)[..])];
