@@ -339,9 +339,27 @@ impl<E: Env> Client<E> {
         Ok(self.service.members_rebuild(wish).await?)
     }
 
-    /// Gives up the storage of an engine for lost: an empty one may take its rank. Returns how many pools have lost something.
+    /// Gives up the storage of an engine for lost. Refused with `NOT_EMPTY` if a pool would lose data.
+    /// Returns how many pools had lost something with it before.
     pub async fn members_replace(&self, rank: u32) -> Result<u32, DaosError> {
         Ok(self.service.members_replace(rank).await?)
+    }
+
+    /// Gives up the storage of an engine, whatever is lost with it. Returns how many pools have lost something.
+    pub async fn members_replace_forced(&self, rank: u32) -> Result<u32, DaosError> {
+        Ok(self.service.members_replace_forced(rank).await?)
+    }
+
+    /// Has mounts store what they have gathered, if stopping these engines takes data out of service.
+    /// Refused with `IN_USE` while some are not done; it may be repeated.
+    pub async fn prepare_stop(&self, ranks: &[u32]) -> Result<(), DaosError> {
+        Ok(self.service.prepare_stop(ranks.to_vec()).await?)
+    }
+
+    /// Refuses unless all engines have this client's release, or a later one. Containers are made and opened only then.
+    #[boxed]
+    pub async fn check_feature_level(&self) -> Result<(), DaosError> {
+        Ok(self.service.check_feature_level().await?)
     }
 
     /// Takes an engine out of the system for good. It has to be drained or given up, and must have no metadata replica.
@@ -515,7 +533,7 @@ pub(crate) fn name(text: &str) -> Result<Name, DaosError> {
 /// A connection to a pool. Dropping it does not close it; [`disconnect`](Self::disconnect) does, and so does the end of
 /// the process.
 pub struct Pool<E: Env = ClientEnv> {
-    client: Client<E>,
+    pub(crate) client: Client<E>,
     handle: PoolHandle<E>,
 }
 
@@ -584,6 +602,7 @@ impl<E: Env> Pool<E> {
         let label = label.map(str::parse::<Label>).transpose();
         let label = label.map_err(|error| DaosError::Service(error.into()))?;
         let class = ObjectClass(properties.object_class);
+        self.client.check_feature_level().await?;
         let uuid = self.handle.container_create(label, properties, acl).await?;
         self.warn_if_too_wide(class);
         Ok(uuid)
@@ -659,6 +678,7 @@ impl<E: Env> Pool<E> {
         container: &str,
         options: OpenOptions,
     ) -> Result<Container<E>, DaosError> {
+        self.client.check_feature_level().await?;
         Ok(self.opened(self.handle.container_open(name(container)?, options).await?).await)
     }
 
@@ -669,6 +689,7 @@ impl<E: Env> Pool<E> {
         options: OpenOptions,
         mode: crate::OpenMode,
     ) -> Result<Container<E>, DaosError> {
+        self.client.check_feature_level().await?;
         Ok(self.opened(self.handle.container_open_with(name(container)?, options, mode).await?).await)
     }
 
@@ -682,6 +703,7 @@ impl<E: Env> Pool<E> {
 
     /// Opens a container as its only writer, as a rollback or a stream does. Unless forced, that is refused while others write.
     pub async fn container_claim(&self, container: &str, force: bool) -> Result<Container<E>, DaosError> {
+        self.client.check_feature_level().await?;
         Ok(Container::new(self.client.clone(), self.handle.container_claim(name(container)?, force).await?))
     }
 

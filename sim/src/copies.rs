@@ -178,7 +178,7 @@ impl Cluster {
         self.sim.block_on(&self.admin, |env| async move {
             let service = shared.service(&env);
             loop {
-                match service.members_replace(rank as u32).await {
+                match service.members_replace_forced(rank as u32).await {
                     Ok(0) => return,
                     Ok(pools) => {
                         let story = format!("{pools} pools have lost something with engine {rank}");

@@ -183,6 +183,7 @@ impl<E: Env> Claim<E> {
                 let properties =
                     ContainerProperties { kind, layout, object_class, history, ..Default::default() };
                 let label = name.parse::<Label>().map_err(|error| DaosError::Service(error.into()))?;
+                pool.client.check_feature_level().await?;
                 (pool.handle().copy_create(label, properties).await?, true)
             }
             (Err(error), _) => return Err(error),

@@ -1,6 +1,8 @@
 //! Pools of an engine: made, listed, destroyed, connected to.
 
-use std::rc::Rc;
+use std::{cell::Cell, rc::Rc};
+
+use crate::rpc::{engine::FEATURE_LEVEL, members::PrepareStop};
 
 use daos_xstream::{
     Address, Clock, Env, boxed,
@@ -52,7 +54,7 @@ pub struct PoolSpec {
     pub scm_bytes: Option<u64>,
     /// Whom it shall belong to; `None` for who asks.
     pub owner: Option<Identity>,
-    /// Who may do what; `None` for [`Acl::initial`].
+    /// Who may do what; `None` for [`Acl::of_new_pool`].
     pub acl: Option<Acl>,
     /// Ranks of the engines that it shall lie on; none: all that are there.
     pub ranks: Vec<u32>,
@@ -62,6 +64,8 @@ pub struct PoolSpec {
 pub struct Service<E: Env> {
     caller: Caller<E>,
     engines: Rc<[Vec<Address>]>,
+    /// The system is known to work at the feature level of this release. That level never falls.
+    has_feature_level: Cell<bool>,
 }
 
 fn with_later_ones(
@@ -79,7 +83,7 @@ impl<E: Env> Service<E> {
     /// The services of a system, of which one of `engines` leads them at a time. Each is named by its first target's addresses,
     /// nearest first.
     pub fn of_engines(caller: Caller<E>, engines: Vec<Vec<Address>>) -> Self {
-        Self { caller, engines: engines.into() }
+        Self { caller, engines: engines.into(), has_feature_level: Cell::new(false) }
     }
 
     /// What makes its calls. A [packed pool handle](PoolHandle::global_to_local) is rebuilt with it.
@@ -230,6 +234,26 @@ impl<E: Env> Service<E> {
         self.change(module::MANAGEMENT, management::MEMBERS_STOP, &request).await
     }
 
+    /// Has mounts store what they have gathered, if stopping these engines takes data out of service.
+    /// Refused with `IN_USE` while some are not done; it may be repeated.
+    pub async fn prepare_stop(&self, ranks: Vec<u32>) -> Result<(), DsmError> {
+        self.call(
+            module::MANAGEMENT,
+            management::PREPARE_STOP,
+            &PrepareStop { identity: self.identity(), ranks },
+        )
+        .await
+    }
+
+    /// Refuses unless all engines have this client's release, or a later one. It asks only until that is so.
+    pub async fn check_feature_level(&self) -> Result<(), DsmError> {
+        if !self.has_feature_level.get() {
+            self.call::<_, ()>(module::MANAGEMENT, management::CHECK_FEATURE_LEVEL, &FEATURE_LEVEL).await?;
+            self.has_feature_level.set(true);
+        }
+        Ok(())
+    }
+
     /// The properties of the system.
     pub async fn system_properties(&self) -> Result<SystemProperties, DsmError> {
         let request = PropertiesRequest { identity: self.identity(), change: None };
@@ -328,10 +352,17 @@ impl<E: Env> Service<E> {
         self.change(module::MANAGEMENT, management::MEMBERS_REBUILD, &request).await
     }
 
-    /// Gives up the storage of an engine for lost. Returns how many pools have lost something.
+    /// Gives up the storage of an engine for lost. Refused with `NOT_EMPTY` if a pool would lose data.
+    /// Returns how many pools had lost something with it before.
     pub async fn members_replace(&self, rank: u32) -> Result<u32, DsmError> {
         let request = MembersReplace { identity: self.identity(), rank };
         self.change(module::MANAGEMENT, management::MEMBERS_REPLACE, &request).await
+    }
+
+    /// Gives up the storage of an engine, whatever is lost with it. Returns how many pools have lost something.
+    pub async fn members_replace_forced(&self, rank: u32) -> Result<u32, DsmError> {
+        let request = MembersReplace { identity: self.identity(), rank };
+        self.change(module::MANAGEMENT, management::MEMBERS_REPLACE_FORCED, &request).await
     }
 
     /// Takes an engine out for good that is drained or given up.

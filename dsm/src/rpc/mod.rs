@@ -31,6 +31,8 @@ pub mod pieces;
 pub mod properties;
 pub mod quotas;
 pub mod redundancy;
+#[cfg(test)]
+mod released;
 pub mod repeat;
 pub mod s3;
 pub mod sizes;

@@ -136,7 +136,7 @@ fn a_lost_engine_stays_lost_after_a_rise() {
         system.engines[rank].kill(Loss::Power);
         system.run(3 * SECOND);
         set(system, 30);
-        system.do_task(async move |_, service| service.members_replace(rank as u32).await.is_ok())
+        system.do_task(async move |_, service| service.members_replace_forced(rank as u32).await.is_ok())
     });
 }
 

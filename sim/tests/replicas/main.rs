@@ -158,15 +158,20 @@ impl System {
     }
 
     fn scrubbed(seed: u64, engines: usize, copies: u8, scrub: ScrubConfig) -> Self {
-        Self::build(seed, &vec![CORES; engines], copies, scrub)
+        Self::build(seed, &vec![CORES; engines], copies, scrub, None)
     }
 
     /// An engine for each of these numbers of cores.
     fn with_cores(seed: u64, cores: &[u32], copies: u8) -> Self {
-        Self::build(seed, cores, copies, ScrubConfig::default())
+        Self::build(seed, cores, copies, ScrubConfig::default(), None)
     }
 
-    fn build(seed: u64, cores: &[u32], copies: u8, scrub: ScrubConfig) -> Self {
+    /// Engines that pass for another release. Below feature level 4, their pools have no table unless they get an `rd_fac`.
+    fn of_feature_level(seed: u64, engines: usize, level: u32) -> Self {
+        Self::build(seed, &vec![CORES; engines], 0, ScrubConfig::default(), Some(level))
+    }
+
+    fn build(seed: u64, cores: &[u32], copies: u8, scrub: ScrubConfig, level: Option<u32>) -> Self {
         // With RUST_LOG a test tells what its engines and clients do.
         if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
             drop(
@@ -186,7 +191,7 @@ impl System {
             racks: vec![Cell::new('a'); engines],
             scrub,
             copies: Cell::new(copies),
-            feature_levels: vec![Cell::new(None); engines],
+            feature_levels: vec![Cell::new(level); engines],
             misfits: RefCell::default(),
             bytes: Cell::new(0),
             memory_bytes: Cell::new(u64::MAX),
@@ -223,6 +228,11 @@ impl System {
             loop {
                 match service.members_replace(lost as u32).await {
                     Ok(pools_with_losses) => return pools_with_losses,
+                    Err(error) if error.status() == Status::NOT_EMPTY => {
+                        let poorer = service.members_replace_forced(lost as u32).await.expect("given up");
+                        assert!(poorer > 0, "it was refused, and loses nothing: {error}");
+                        return poorer;
+                    }
                     // It was there until a moment ago.
                     Err(error) => assert!(env.clock().now() < until, "{error}"),
                 }

@@ -57,7 +57,7 @@ pub struct SystemConfig {
     pub contacts: daos_dsm::rpc::contacts::ContactBook,
     /// The `rd_fac` of new pools for which none is named.
     pub copies: u8,
-    /// The server file names no `copies`. While this engine leads, a new pool on several engines gets at least two replicas.
+    /// The server file names no `copies`. While this engine leads, a new pool in a system of several engines gets at least two replicas.
     pub chooses_copies: bool,
     /// While this engine leads, a single replica of the metadata becomes three as soon as there are engines for them.
     pub spreads_metadata: bool,

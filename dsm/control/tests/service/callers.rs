@@ -86,7 +86,9 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
         "cache_query" => encode(&CacheQuery { identity, from: None }),
         "members" => encode(&MembersRequest { identity, after: None }),
         "members_exclude" => encode(&MembersExclude { identity, ranks, is_out: true }),
-        "members_replace" | "members_remove" => encode(&MembersReplace { identity, rank }),
+        "members_replace" | "members_replace_forced" | "members_remove" => {
+            encode(&MembersReplace { identity, rank })
+        }
         "members_rebuild" => encode(&MembersRebuild { identity, wish: Rebuild::Drain(ranks) }),
         "members_stop" => encode(&MembersStop { identity, ranks, force: false }),
         "events" | "notices" | "findings" | "members_removed" | "s3_users" | "node_list" => {
@@ -95,6 +97,8 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
         "all_properties" => encode(&PropertiesRequest { identity, change: None }),
         "node" | "reshape" => encode(&NodeCall { identity, rank, request: NodeRequest::Vitals }),
         "contacts" => Vec::new(),
+        "prepare_stop" => encode(&daos_dsm::rpc::members::PrepareStop { identity, ranks }),
+        "check_feature_level" => encode(&daos_dsm::rpc::engine::FEATURE_LEVEL),
         "set_replicas" => encode(&SetReplicas { identity, ranks: None }),
         "set_time" => encode(&SetTime { identity, wall_ms: 0 }),
         "user_add" => encode(&UserAdd { identity, uid, expires: 0 }),

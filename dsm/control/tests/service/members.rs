@@ -126,7 +126,9 @@ fn an_empty_engine_takes_the_place_of_a_lost_one() {
             assert_eq!(early.status(), Status::IN_USE, "{early}");
             engine.kill(Loss::Power);
             wait(&env, LEASE_OVER).await;
-            assert_eq!(service.members_replace(lost as u32).await, Ok(1));
+            let refused = service.members_replace(lost as u32).await.expect_err("it has the only replicas");
+            assert!(refused.to_string().contains("pool tank would lose data"), "{refused}");
+            assert_eq!(service.members_replace_forced(lost as u32).await, Ok(1));
             assert_eq!(service.members_replace(lost as u32).await, Ok(1), "again");
             assert_eq!(state_of(&service, lost).await, MemberState::Awaited);
         });

@@ -97,3 +97,18 @@ impl<E: Env> Session<E> {
         join_all(seats.into_iter().map(&ask)).await.into_iter().flatten().collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use daos_dsm::rpc::control::encode;
+
+    use super::*;
+
+    #[test]
+    fn standings_keep_the_bytes_of_the_last_release() {
+        let (candidacy, milestones) = (Some(Point { term: 2, index: 3 }), vec![Point { term: 4, index: 5 }]);
+        let summary = Summary { term: 1, candidacy, milestones, has_served: true, callers_index: 6 };
+        let all = [Standing::Absent, Standing::Forked, Standing::Has(summary)];
+        assert_eq!(all.map(|standing| encode(&standing)), [&[0][..], &[2], &[3, 1, 1, 2, 3, 1, 4, 5, 1, 6]]);
+    }
+}

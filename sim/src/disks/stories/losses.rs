@@ -7,7 +7,7 @@ use crate::disks::{
     ensure,
 };
 
-fn check_nothing_is_served(cluster: &Cluster) -> Checked {
+pub(super) fn check_nothing_is_served(cluster: &Cluster) -> Checked {
     let vpools = cluster.vpools()?;
     cluster.await_fault(&format!("DATA WENT BACK: {} vpool", vpools.len()))?;
     // Now and then for longer than any wait for a missing replica.

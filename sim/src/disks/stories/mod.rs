@@ -7,9 +7,10 @@ mod metadata;
 mod ordinary;
 mod replicas;
 mod reverts;
+mod shutdowns;
 
 use daos_drives::canaries::*;
-use daos_dsm_control::{BELIEVED_ROW, OVERWRITTEN_FORK};
+use daos_dsm_control::{BELIEVED_ROW, OVERWRITTEN_FORK, UNUSED_EQUAL};
 use daos_dsm_rdb::group::canaries::*;
 use daos_dsr_service::{BELIEVED_REGIONS, FORGOTTEN_UNDO};
 use daos_vos::UNASKED_FRAME;
@@ -39,6 +40,20 @@ pub static STORIES: &[Story] = &[
         promise: Promise::NewerWins,
         canaries: &[],
         play: Play::OnCluster(replicas::lying_disk),
+    },
+    Story {
+        name: "old-after-shutdown",
+        weight: 2,
+        promise: Promise::NewerWins,
+        canaries: &[UNUSED_EQUAL],
+        play: Play::OnCluster(shutdowns::old_disk),
+    },
+    Story {
+        name: "missed-write",
+        weight: 1,
+        promise: Promise::LossIsRefused,
+        canaries: &[],
+        play: Play::OnCluster(shutdowns::missed_write),
     },
     Story {
         name: "old-drive",

@@ -29,7 +29,7 @@ pub fn lost_primary(cluster: &Cluster) -> Checked {
     cluster.await_engines()?;
     let give_up = || {
         cluster.call("giving the engine up", async move |service| {
-            service.members_replace(lost as u32).await.map(drop)
+            service.members_replace_forced(lost as u32).await.map(drop)
         })
     };
     cluster.within(PATIENCE, give_up)?;

@@ -98,6 +98,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         management::POOL_TIERS => any::<PoolLookup>,
         management::BUDGET_QUERY => any::<BudgetQuery>,
         management::CONTACTS => any::<()>,
+        management::CHECK_FEATURE_LEVEL => any::<u32>,
     }
     MANAGEMENT, Nothing, NOT_PERMITTED {
         management::POOL_CREATE => any::<PoolCreate>,
@@ -118,6 +119,8 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         management::MEMBERS => any::<MembersRequest>,
         management::MEMBERS_EXCLUDE => any::<MembersExclude>,
         management::MEMBERS_REPLACE => any::<MembersReplace>,
+        management::MEMBERS_REPLACE_FORCED => any::<MembersReplace>,
+        management::PREPARE_STOP => any::<daos_dsm::rpc::members::PrepareStop>,
         management::MEMBERS_REMOVE => any::<MembersReplace>,
         management::MEMBERS_REMOVED => any::<EventsRequest>,
         management::MEMBERS_REBUILD => any::<MembersRebuild>,

@@ -67,7 +67,7 @@ pub(super) async fn make(
         let reader = format!("A::{ROGUE}@:r").parse().expect("an entry");
         container
             .handle()
-            .set_acl(Acl::try_from([Acl::initial().entries(), &[reader]].concat()).expect("a list"))
+            .set_acl(Acl::try_from([Acl::private().entries(), &[reader]].concat()).expect("a list"))
             .await?;
     }
     let mut user = User { env, pool, known, home };

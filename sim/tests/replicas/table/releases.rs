@@ -1,6 +1,6 @@
 //! Engines of several releases in one system.
 
-use daos_dsm::rpc::engine::FEATURE_LEVEL;
+use daos_dsm::rpc::engine::{FEATURE_LEVEL, FEATURE_LEVEL_MIN};
 
 use super::*;
 
@@ -85,4 +85,76 @@ fn an_absent_engine_holds_the_feature_level_until_it_is_given_up() {
     assert_eq!(system.features(), (FEATURE_LEVEL, 4));
     system.give_up(4);
     assert_eq!(system.features(), (NEXT, 0));
+}
+
+#[test]
+fn an_engine_that_has_long_been_absent_holds_the_feature_level_no_more() {
+    let system = System::new(0, 4);
+    system.make_pool(&[0, 1, 2]);
+    system.stop(3, false);
+    (0..3).for_each(|rank| assert_eq!(system.install(rank, NEXT), None));
+    let refusal = system.do_task(async |_, service| service.check_feature_level().await);
+    assert_eq!((system.features().0, refusal), (FEATURE_LEVEL, Ok(())));
+    system.run(Duration::from_secs(600));
+    assert_eq!(system.features().0, NEXT);
+    assert!(system.start_as(3, FEATURE_LEVEL).is_some_and(|refusal| refusal.contains("upgrade this one")));
+    assert_eq!(system.start_as(3, NEXT), None);
+}
+
+/// Three engines of the last release, with a pool that has no table.
+fn of_last_release() -> System {
+    let system = System::of_feature_level(0, ENGINES, FEATURE_LEVEL_MIN);
+    system.do_task(async |_, service| {
+        let acl = "A::OWNER@:rwcdtTaAo A:G:GROUP@:rwt".parse().ok();
+        let spec = PoolSpec { label: "tank".parse().ok(), bytes: 192 * MIB, acl, ..PoolSpec::default() };
+        service.pool_create(&spec).await.expect("a pool");
+        let pool = service.pool_connect(name("tank"), Capabilities::ALL).await.expect("connected");
+        pool.container_create("box".parse().ok(), ContainerProperties::default(), None).await.expect("made");
+    });
+    system
+}
+
+#[test]
+fn new_clients_tables_and_the_new_default_list_wait_for_the_last_engine() {
+    let system = of_last_release();
+    let state = || {
+        system.do_task(async |_, service| {
+            let pool = service.pool_connect(name("tank"), Capabilities::READ).await.expect("connected");
+            let has_table =
+                service.pool_properties(name("tank")).await.expect("its properties").has_own_redundancy;
+            let group = pool.get_acl().await.expect("its list").acl.entries()[1].to_string();
+            (service.check_feature_level().await.map_err(|error| error.to_string()), has_table, group)
+        })
+    };
+    let kv = system.do_task(async |_, service| open(&service).await.put(EPOCH_NOW, b"key", b"value").await);
+    kv.expect("written");
+    assert_eq!([0, 1].map(|rank| system.install(rank, FEATURE_LEVEL)), [None, None]);
+    let (refusal, has_table, group) = state();
+    assert!(refusal.as_ref().is_err_and(|text| text.contains("upgrade and start")), "{refusal:?}");
+    assert_eq!((has_table, group.as_str()), (false, "A:G:GROUP@:rwt"));
+    assert_eq!(system.install(2, FEATURE_LEVEL), None);
+    system.run(Duration::from_secs(5));
+    assert_eq!(state(), (Ok(()), true, "A:G:GROUP@:rc".to_owned()));
+    let found = system.do_task(async |_, service| open(&service).await.get(EPOCH_NOW, b"key").await);
+    assert_eq!(found.expect("read").as_deref(), Some(&b"value"[..]));
+}
+
+#[test]
+fn no_engine_serves_below_the_lowest_feature_level_and_a_leader_raises_it() {
+    let system = System::of_feature_level(0, ENGINES, FEATURE_LEVEL_MIN - 1);
+    let misfits = system.owner.misfits.take();
+    assert!(
+        !misfits.is_empty() && misfits.iter().all(|(_, text)| text.contains("upgrade all of them")),
+        "{misfits:?}"
+    );
+    for rank in 0..ENGINES {
+        system.engines[rank].kill(Loss::Process);
+        system.owner.feature_levels[rank].set(Some(FEATURE_LEVEL));
+    }
+    (0..2).for_each(|rank| system.start_again(rank));
+    system.run(Duration::from_secs(10));
+    assert!(system.features().0 >= FEATURE_LEVEL_MIN);
+    system.start_again(2);
+    system.run(Duration::from_secs(5));
+    assert_eq!((system.features(), system.owner.misfits.take()), ((FEATURE_LEVEL, 0), Vec::new()));
 }

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! * A change of a list or an owner is answered when the handles that it no longer allows are closed. The handle that made the change is spared.
+//! * A change of a list or an owner is answered when the handles that it no longer allows are closed. The connection that made the change is spared:
+//!   a user who gives a container away still sets the owner of its root folder.
 //! * A mount with a credit is first given the time of a recall to store its changes.
 //! * Nothing is stored about this: a new leader checks all handles against the lists.
 
@@ -62,8 +63,9 @@ impl<E: Env> Handles<E> {
         &self,
         pool: &Rc<PoolState<E>>,
         container: Option<Uuid>,
-        spared: Uuid,
+        asking: Uuid,
     ) -> Result<(), Refusal> {
+        let spared = pool.tables.borrow().open_handle(asking).map_or(asking, |(_, open)| open.pool_handle);
         pool.rdb.settled().await?;
         let clock = self.env.clock();
         let deadline = clock.now() + WAIT_MAX;
@@ -80,6 +82,7 @@ impl<E: Env> Handles<E> {
     }
 
     /// One attempt to close the handles that the lists do not allow: those of one container, or else all of the pool.
+    /// It leaves the pool handle `spared` alone, and what was opened with it.
     pub(super) async fn close_disallowed(
         &self,
         pool: &Rc<PoolState<E>>,
@@ -94,10 +97,9 @@ impl<E: Env> Handles<E> {
             let tables = pool.tables.borrow();
             let containers = only.unwrap_or(Uuid::nil())..=only.unwrap_or(Uuid::max());
             for (container, state) in tables.containers.range(containers) {
-                let is_due = |handle: &&Uuid| {
-                    **handle != spared && self.has_lost_access(&tables, *container, **handle)
-                };
-                handles.extend(state.handles.keys().filter(is_due).copied());
+                let others = state.handles.iter().filter(|(_, open)| open.pool_handle != spared);
+                let others = others.map(|(handle, _)| *handle);
+                handles.extend(others.filter(|handle| self.has_lost_access(&tables, *container, *handle)));
             }
             if only.is_none() {
                 let is_due = |handle: &&Uuid| **handle != spared && tables.is_shut_out(**handle);

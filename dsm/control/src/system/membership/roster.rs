@@ -157,11 +157,19 @@ impl<E: Env> Roster<E> {
     /// The `rd_fac` of a new pool on these targets, if none is named.
     pub fn usual_rd_fac(&self, on: &[NewTarget]) -> u8 {
         let engines = self.engines.borrow();
-        let named = on.iter().filter_map(|target| Some(engines.get(&target.id.rank)?.join.copies)).max();
+        on.iter()
+            .filter_map(|target| Some(self.copies_of(&engines.get(&target.id.rank)?.join)))
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// The `copies` of an engine's server file; at least 1 if the leader's file names none, and the system has a second engine.
+    pub fn copies_of(&self, join: &Join) -> u8 {
         let chooses =
             self.service.leadership.config.system.as_ref().is_some_and(|system| system.chooses_copies);
-        let has_two = on.iter().any(|target| target.id.rank != on[0].id.rank);
-        named.unwrap_or(0).max(u8::from(chooses && has_two))
+        let stays = |(rank, storage): &(&u32, &Uuid)| !storage.is_nil() && !self.wishes.of(**rank).is_drained;
+        let has_two = || self.register.engines().is_ok_and(|all| all.iter().filter(stays).nth(1).is_some());
+        join.copies.max(u8::from(chooses && has_two()))
     }
 
     /// Whether one of these targets lies on drives.

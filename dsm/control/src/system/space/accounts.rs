@@ -38,7 +38,11 @@ impl<E: Env> Accounts<E> {
     /// Bytes that pools may take of all engines; 0 for no limit.
     pub fn bytes(&self) -> u64 {
         let engines = self.roster.engines.borrow();
-        let each = || engines.values().map(|member| member.join.bytes / (1 + u64::from(member.join.copies)));
+        let each = || {
+            engines
+                .values()
+                .map(|member| member.join.bytes / (1 + u64::from(self.roster.copies_of(&member.join))))
+        };
         if each().any(|bytes| bytes == 0) { 0 } else { each().sum() }
     }
 
@@ -108,7 +112,7 @@ impl<E: Env> Accounts<E> {
             .engines
             .borrow()
             .get(&rank)
-            .map_or((0, 0), |member| (member.join.bytes, member.join.copies));
+            .map_or((0, 0), |member| (member.join.bytes, self.roster.copies_of(&member.join)));
         Room { bytes, storage_bytes: taken.get(&rank).copied().unwrap_or_default(), copies }
     }
 
