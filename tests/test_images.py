@@ -15,9 +15,15 @@ SCENARIOS = {
     "4ba62c9a-drives": ["upgrade", "crashes", "tenants-canary"],
     "4ba62c9a-five-engines": ["upgrade", "crashes"],
     "4ba62c9a-undo-log": ["revert", "resync"],
+    "426637dc-one-engine": ["upgrade", "crashes"],
+    "426637dc-drives": ["upgrade", "crashes"],
+    "426637dc-five-engines": ["upgrade", "crashes"],
+    "426637dc-undo-log": ["revert", "resync"],
+    "426637dc-level-1": ["upgrade"],
+    "426637dc-level-2": ["upgrade", "crashes"],
 }
 # At least one for each release. All others are slow.
-QUICK = [("4756812-one-engine", "upgrade"), ("b1f01b69-one-engine", "upgrade"), ("4ba62c9a-drives", "upgrade")]
+QUICK = [(image, "upgrade") for image in ("4756812-one-engine", "b1f01b69-one-engine", "4ba62c9a-drives", "426637dc-drives")]
 
 
 def test_each_image_is_there_and_has_scenarios():

@@ -63,7 +63,7 @@ def revert(engines: Engines, manifest: Manifest) -> None:
     assert undo_logs(engines)
     shutil.rmtree(engines.folder / str(PRIMARY_RANK))
     engines.start(0, 1)
-    for command in (("system", "replace", PRIMARY_RANK), ("pool", "revert", POOL)):
+    for command in (("system", "replace", "--force", PRIMARY_RANK), ("pool", "revert", POOL)):
         engines.retry("dmg", *command)
     engines.wait_for_pool()
     manifest["containers"] = manifest["reverted"]

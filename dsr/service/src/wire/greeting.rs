@@ -78,7 +78,7 @@ mod tests {
             copied: Some(Copied { session: 9, doubts: Doubts::default() }),
         };
         let bytes = Greeting { in_sync: vec![5], ..Greeting::new(Some(&stamp)) }.encode(usize::MAX);
-        let expected = [&[2, 1, 16][..], stamp.life.as_bytes(), &[1, 9], &[0, 0], &[1, 5, 0]].concat();
+        let expected = [&[2, 1, 16][..], stamp.life.as_bytes(), &[1, 9], &[1, 0], &[1, 5, 0]].concat();
         assert_eq!((FLAG_GREETING, &bytes), (2, &expected));
         assert_eq!(Greeting::decode(&bytes).in_sync, [5]);
     }
