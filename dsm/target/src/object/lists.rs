@@ -5,15 +5,12 @@ use std::rc::Rc;
 use daos_dsm::{
     access::Capabilities,
     rpc::{
-        object::{Enumerate, ObjectRequest, Procedure, QueryReply, flags},
+        object::{Enumerate, ObjectRequest, Procedure, QueryReply},
         object_procedure,
     },
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_xstream::{
-    Class, Env, Spawn,
-    rpc::{Responder, Status},
-};
+use daos_xstream::{Class, Env, Spawn, rpc::Responder};
 use zerocopy::IntoBytes;
 
 use super::{

@@ -16,10 +16,7 @@ use daos_dsm::{
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_vos::{Container, Data, Error, FetchRequest, Fetched, Missed};
-use daos_xstream::{
-    Env,
-    rpc::{Responder, Status},
-};
+use daos_xstream::{Env, rpc::Responder};
 use zerocopy::IntoBytes;
 
 use super::{

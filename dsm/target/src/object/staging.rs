@@ -24,7 +24,7 @@ use daos_dsm::rpc::{
 use daos_dsm_base::refusal::Refusal;
 use daos_types::ObjectId;
 use daos_xstream::{
-    Class, Clock, Defect, Env, PeerId, Spawn, Time,
+    Class, Clock, Env, PeerId, Spawn, Time,
     rpc::{Responder, Status},
     sync::Notify,
     timeout,

@@ -63,7 +63,7 @@ impl<E: Env> Inner<E> {
         self.dirty.mark(&touched, guard.number);
         self.resync.pace.note_changes(touched.len());
         let session = self.link.session();
-        let steps = session.as_ref().map(|session| self.steps(session, path, change)).unwrap_or_default();
+        let steps = session.as_ref().map(|_| self.steps(path, change)).unwrap_or_default();
         let Some(session) = session.filter(|_| !steps.is_empty()) else { return own().await };
         if env.planted(Bug::ForgottenCopy) {
             let result = own().await;
@@ -138,7 +138,7 @@ impl<E: Env> Inner<E> {
     }
 
     /// What the secondary gets of a change: nothing of files that the resync has not reached.
-    fn steps(&self, session: &Session<E>, path: &str, change: Change) -> Steps {
+    fn steps(&self, path: &str, change: Change) -> Steps {
         let (step, bytes) = match change {
             Change::Commit(commit) => {
                 let reached =

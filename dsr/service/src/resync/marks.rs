@@ -2,10 +2,7 @@
 
 use daos_dsm::rpc::marks::Mark;
 use daos_dsm_target::read_mark;
-use daos_xstream::{
-    Defect, Env, both,
-    rpc::{RpcError, Status},
-};
+use daos_xstream::{Defect, Env, both, rpc::RpcError};
 
 use crate::{
     primary::{sender::Inner, session::Session},

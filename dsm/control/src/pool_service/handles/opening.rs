@@ -6,7 +6,6 @@ use daos_dsm::{
     rpc::{
         container,
         control::{ContainerKind, ContainerOpen, ContainerOpened},
-        history::CONFINED,
         target::{HandleInfo, Order},
     },
 };
@@ -22,7 +21,7 @@ use crate::{
         command::{Command, Open},
         state::{PoolState, Tables, no_container, unless_reserved},
     },
-    records::{self, HandleFlags},
+    records::HandleFlags,
 };
 
 impl<E: Env> Handles<E> {

@@ -14,7 +14,7 @@ use std::{
 use daos_dsm::{
     access::{Capabilities, Identity},
     rpc::{
-        control::{Name, TargetSpace, page},
+        control::{Name, page},
         quotas::{
             QuotaAmount, QuotaLimit, QuotaList, QuotaPage, QuotaSet, QuotaSubject, QuotaUse, SubjectName,
         },

@@ -10,7 +10,7 @@ use daos_dsm::{
     },
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_xstream::{Clock, Env, join_all, rpc::Status, timeout};
+use daos_xstream::{Clock, Env, join_all, timeout};
 
 use crate::system::System;
 

@@ -185,8 +185,8 @@ impl<E: Env> Maintenance<E> {
         self.roster.wish(rank, |wish| Wish { is_drained: true, is_unawaited: true, ..wish })?;
         self.register.give_up(rank)?;
         for pool in self.service.pools.with_table() {
-            let has_lost = self.steering.sets.give_up_replicas(&pool, rank)?;
-            debug_assert!(!has_lost, "no vpool needs the engine");
+            debug_assert!(!self.steering.sets.would_lose(&pool, rank), "no vpool needs the engine");
+            self.steering.sets.give_up_replicas(&pool, rank)?;
             let removed = Vec::from_iter(
                 pool.tables.borrow().strays.keys().copied().filter(|(_, engine)| *engine == rank),
             );
@@ -207,7 +207,7 @@ impl<E: Env> Maintenance<E> {
             "Removed",
             &format!("an administrator has removed engine {rank} for good"),
         );
-        self.roster.features.raise()
+        self.roster.raise_feature_level()
     }
 
     /// Whether an engine may stay switched off.

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
 use daos_dsm::{
     access::{Acl, Identity, Ownership},
-    pool_map::{NewTarget, PoolMap, TargetId},
+    pool_map::{PoolMap, TargetId},
     rpc::{
         control::{Label, Name, PoolCreate, PoolDestroy, PoolEntry, PoolLookup},
         redundancy::Redundancy,

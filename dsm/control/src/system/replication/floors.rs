@@ -1,11 +1,6 @@
 //! Keeps the [floors](daos_dsm_base::replication::floor) of all vpools up to date, also in pools without a table. No write waits for that.
 
-use std::{
-    cell::{Cell, RefCell},
-    collections::BTreeMap,
-    rc::Rc,
-    time::Duration,
-};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use daos_dsm::{
     pool_map::TargetId,
