@@ -1,7 +1,8 @@
-"""Upgrades three engines with copies one by one, while two mounts and an S3 gateway of the old release write. Run it as root.
+"""Upgrades three engines with copies one by one, while two mounts, a C program and an S3 gateway of the old release write. Run it as root.
 
-Before the last one is upgraded, another one goes back once. After each restart, fresh clients of both releases must find
-all that was acknowledged. In the end clients of both releases write and read, and the new engines survive a crash.
+Before the last one is upgraded, another one goes back once. After each restart, fresh clients must find all that was acknowledged.
+New clients are refused until the last engine is upgraded, and so is the handover of the mounts, which then has to succeed.
+In the end clients of both releases write and read, and the new engines survive a crash.
 """
 
 import argparse
@@ -10,6 +11,7 @@ import itertools
 import os
 import random
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -21,15 +23,14 @@ from pathlib import Path
 from typing import Any
 
 from botocore.exceptions import ClientError
-from builds import of_checkout, programs_of
-from cluster import Cluster, System, wait_until
+from builds import LIBRARY, of_checkout, programs_of
+from cluster import REPOSITORY, Cluster, System, wait_until
 from gateways import Bucket, Gateway, Key, new_key
 from trees import contents
 
-RELEASE = "4ba62c9a"
+RELEASE = "426637dc"
 PROGRAMS = ("daos_engine", "daos", "dmg", "dfuse", "daos_s3")
 RANKS = range(3)
-RESTARTS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
 # The writer keeps to so many names, so that comparisons stay short.
 NAMES = 60
 # Changes that must be acknowledged in each state of the system.
@@ -46,11 +47,13 @@ class Writer:
         self.changes, self.longest_seconds = 0, 0.0
         self.changing = threading.Lock()
         self.work: Future[None] = Future()
+        self.opened: Any = None
 
     @contextmanager
     def running(self, clients: System) -> Iterator[None]:
         ending = threading.Event()
         with self._open(clients) as opened, ThreadPoolExecutor(1) as threads:
+            self.opened = opened
             self.work = threads.submit(self._write, opened, ending)
             try:
                 yield
@@ -164,6 +167,35 @@ class BucketWriter(Writer):
             self.files[name] = wanted
 
 
+@contextmanager
+def c_writer(clients: System, container: str) -> Iterator[None]:
+    """Runs a C program with the library of these clients. It must not fail."""
+    folder = clients.folder.parent / "c"
+    folder.mkdir()
+    (folder / "libdaos.so.2").symlink_to(clients.programs / LIBRARY)
+    source, headers = REPOSITORY / "tests/upgrade_writer.c", REPOSITORY / "client/capi/include"
+    clients.run("cc", f"-I{headers}", source, folder / "libdaos.so.2", f"-Wl,-rpath,{folder}", "-o", folder / "writer")
+    command = [str(folder / "writer"), "tank", container]
+    with subprocess.Popen(command, env=clients.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        yield
+        rounds, _ = process.communicate()
+        assert process.returncode == 0 and int(rounds) > CHANGES, "the C program has failed"
+
+
+class Installation(System):
+    """The programs of a machine, as links that an upgrade changes."""
+
+    def __init__(self, folder: Path, build: Path) -> None:
+        super().__init__(folder, folder.parent / "installed")
+        self.programs.mkdir()
+        self.install(build)
+
+    def install(self, build: Path) -> None:
+        for name in PROGRAMS:
+            (self.programs / name).unlink(missing_ok=True)
+            (self.programs / name).symlink_to(build / name)
+
+
 class MixedCluster(Cluster):
     """Engines of two builds, managed with the old `dmg`."""
 
@@ -171,6 +203,8 @@ class MixedCluster(Cluster):
         super().__init__(folder, old)
         self.builds = {"old": old, "new": new}
         self.intended = ["old" for _ in RANKS]
+        # The builds that have led beside an engine of the other one.
+        self.have_led: set[str] = set()
 
     def stop_engine(self, rank: int) -> None:
         wait_until(
@@ -193,6 +227,9 @@ class MixedCluster(Cluster):
             running = Path("/proc", (self.folder / f"{rank}.pid").read_text().strip(), "exe")
             assert running.samefile(self.builds[build] / "daos_engine"), f"engine {rank} runs {running.readlink()}"
 
+    def note_leader(self) -> None:
+        self.have_led.add(self.intended[self.json("dmg", "system", "leader-query")["leader"]])
+
     def feature_level(self) -> int:
         return int(self.json("dmg", "system", "get-prop")["feature_level"])
 
@@ -202,34 +239,52 @@ def upgrade(cluster: MixedCluster) -> None:
     cluster.start(len(RANKS), copies=1, size_gib=4)
     old.run("dmg", "pool", "create", "--size", "3GiB", "tank")
     old.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--file-oclass", "EC_2P1GX")
-    for label in ("scratch", "bucket"):
+    for label in ("scratch", "bucket", "of-c"):
         old.run("daos", "container", "create", "tank", label, "--type", "POSIX")
     old.run("daos", "container", "set-prop", "tank", "bucket", "--properties", "s3:on")
     first_level = cluster.feature_level()
     writers = [Writer("home"), Writer("scratch", writes_back=True), BucketWriter("bucket", new_key(old))]
+    machine = Installation(cluster.folder, old.programs)
+
+    def hand_over() -> list[bool]:
+        """Upgrades the mounts while they are written, and says which have followed."""
+        machine.install(new.programs)
+        return [not new.run("dfuse", "--upgrade", writer.opened, check=False).returncode for writer in writers[:2]]
 
     def check() -> None:
         cluster.wait_until_all_serve()
+        level = cluster.feature_level()
+        assert (level == first_level) == ("old" in cluster.intended), "the feature level rises with the last engine"
         for writer in writers:
             writer.wait_for_changes()
             writer.compare(old)
-            writer.compare(new)
-        level = cluster.feature_level()
-        assert level == first_level or "old" not in cluster.intended, "the feature level has risen beside an old engine"
+            if level > first_level:
+                writer.compare(new)
+        if len(set(cluster.intended)) > 1:
+            cluster.note_leader()
+            refusal = new.run("daos", "filesystem", "list", "daos://tank/home", check=False)
+            assert refusal.returncode and "upgrade" in refusal.stderr, refusal
+            assert not any(hand_over()), "a mount was handed over beside an old engine"
+            new.run("dmg", "pool", "query", "tank")
         changes = sum(writer.changes for writer in writers)
         print(f"engines {' '.join(cluster.intended)}: feature level {level}, {changes} changes are kept", flush=True)
 
     with ExitStack() as running:
         for writer in writers:
-            running.enter_context(writer.running(old))
+            running.enter_context(writer.running(machine))
+        running.enter_context(c_writer(old, "of-c"))
         check()
-        for rank, build in RESTARTS:
+        # The old leader stays until the others are new. Then one of those leads beside it.
+        first = cluster.json("dmg", "system", "leader-query")["leader"]
+        second, third = (rank for rank in RANKS if rank != first)
+        for rank, build in (second, "new"), (third, "new"), (second, "old"), (second, "new"), (first, "old"), (first, "new"):
             cluster.stop_engine(rank)
             for writer in writers:
                 writer.wait_for_changes()
             cluster.start_engine(rank, build)
             check()
-        wait_until("no feature level is pending", lambda: not new.json("dmg", "system", "get-prop")["engines_upgraded"])
+        assert cluster.have_led == {"old", "new"}, f"only {cluster.have_led} engines have led beside the others"
+        assert all(hand_over()), "a mount was not handed over"
         check()
 
     for label, clients in ("by-old", old), ("by-new", new):
@@ -255,7 +310,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         prog="scripts/upgrade-test.sh",
         description=__doc__,
-        epilog=f"A BUILD is a commit, which is built once in target/against, or a folder with {', '.join(PROGRAMS)}.",
+        epilog=f"A BUILD is a commit, which is built once in target/against, or a folder with {', '.join(PROGRAMS)} and {LIBRARY}.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--old", metavar="BUILD", default=RELEASE, help=f"default: the last release, {RELEASE}")
@@ -264,7 +319,7 @@ def main() -> None:
     if os.geteuid() != 0:
         parser.error("the test mounts file systems; run it as root")
     new = programs_of(options.new or of_checkout("daos-engine", "daos-cli", "dfuse", "daos-s3"), PROGRAMS)
-    old = programs_of(options.old, PROGRAMS)
+    old = programs_of(options.old, (*PROGRAMS, LIBRARY))
     if (old / "daos_engine").samefile(new / "daos_engine"):
         parser.error("the old and the new engine are the same file")
     print(f"old: {old}\nnew: {new}", flush=True)
