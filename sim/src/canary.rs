@@ -23,7 +23,7 @@ pub struct Canary {
 
 /// All of them. Where each is planted: look for `planted(Bug::` in `dsm`, `dsr`, `vos` and here. Those of copies are in
 /// `sim/tests/replicas/`: it takes two faults within a moment to see them.
-pub const CANARIES: [Canary; 18] = [
+pub const CANARIES: [Canary; 17] = [
     Canary { name: "early-flush", bug: Listed(Bug::EarlyFlush), rule: Rule::Durability, cluster: false },
     Canary { name: "skipped-discard", bug: Listed(Bug::SkippedDiscard), rule: Rule::Discard, cluster: false },
     Canary {

@@ -8,7 +8,6 @@ use daos_program::{
     quotas::shown,
 };
 use daos_types::parse_size;
-use daos_xstream::rpc::Status;
 use serde_json::json;
 
 /// The arguments of `dmg pool set-quota`.

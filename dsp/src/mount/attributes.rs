@@ -172,7 +172,7 @@ impl<E: Env> Inner<E> {
 
     /// Changes a file under its write lease. False: the library has to.
     async fn change_cached(self: &Rc<Self>, node: &Node<E>, changes: &Changes) -> Result<bool, FsError> {
-        let weight = changes.xattrs.iter().flat_map(|(_, value, _)| value).map(Vec::len).sum();
+        let weight: usize = changes.xattrs.iter().flat_map(|(_, value, _)| value).map(Vec::len).sum();
         let names: usize = changes.xattrs.iter().map(|(name, ..)| name.len() + XATTR_HEADER_BYTES).sum();
         let room = || {
             let known = node.with_cached(|cached| room_beside_inode(&cached.now, weight + names));

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use daos_dsr::client::{Change, Condition, Document, DsrError, Punch, Record};
 use daos_types::ObjectId;
-use daos_xstream::{boxed, rpc::Status};
+use daos_xstream::rpc::Status;
 
 use crate::{
     FileType, FsError, Inode,

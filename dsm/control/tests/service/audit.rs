@@ -10,7 +10,7 @@ use daos_dsm::{
     access::{Acl, Capabilities},
     client::OpenOptions,
     rpc::{
-        control::{self, ContainerProperties, Name, SetAcl},
+        control::{self, Name, SetAcl},
         module, pool,
     },
 };

@@ -6,18 +6,14 @@ use daos_dsm::{
     access::Capabilities,
     client::{DsmError, ObjectIo, OpenOptions, Parts, PoolHandle, PoolSpec},
     rpc::{
-        control::{self, ContainerProperties, History, PoolQuery, PoolQueryReply, PropertiesSet},
-        module,
+        control::{ContainerProperties, History, PropertiesSet},
         object::{EPOCH_NOW, UpdateRecord, flags},
         quotas::{QuotaChange, QuotaLimit, QuotaSubject, QuotaUse, SubjectName},
     },
 };
-use daos_dsm_control::{Limits, ServiceConfig};
-use daos_xstream::{
-    Clock, Env, IoBuffer, both, join_all,
-    rpc::{Call, Opcode, Status},
-};
-use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation, seeds_of};
+use daos_dsm_control::Limits;
+use daos_xstream::{Clock, Env, IoBuffer, both, join_all, rpc::Status};
+use daos_xstream_sim::{Loss, Node, SimEnv, seeds_of};
 
 use crate::{
     common::{Client, Cluster, array, at, document, kv, label, name},

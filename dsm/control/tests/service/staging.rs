@@ -6,8 +6,8 @@ use daos_dsm::{
     client::{ObjectIo, StagedWrite},
     rpc::object::{EPOCH_NOW, flags},
 };
-use daos_xstream::{Bug, Clock, Defect, Env, IoBuffer, rpc::Status};
-use daos_xstream_sim::{Config, Loss, SimEnv, Simulation};
+use daos_xstream::{Bug, Clock, Env, IoBuffer, rpc::Status};
+use daos_xstream_sim::{Config, Loss, SimEnv};
 
 use crate::{
     common::{array, at},

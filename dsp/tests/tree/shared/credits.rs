@@ -13,7 +13,10 @@ use daos_dsm::{
 use daos_dsm_base::quota_canaries::FORGOTTEN_MARGIN;
 use daos_dsm_target::Host;
 use daos_dsp::{FsError, Kind, NewEntry, mount::Mount};
-use daos_xstream::{Clock, Env, IoBuffer, Time, both, join_all, rpc::Status};
+use daos_xstream::{
+    Clock, Env, IoBuffer, Time, both, join_all,
+    rpc::{Endpoint, Status},
+};
 use daos_xstream_sim::{Loss, Node, SimEnv};
 
 use super::{
@@ -105,26 +108,20 @@ fn space_orders(cluster: &Cluster, targets: u32) -> u64 {
 }
 
 #[test]
-fn far_from_any_limit_a_file_costs_no_more_requests_than_without_credits() {
-    let messages = |level, files| {
-        let cluster = Cluster::of_level(3, 3, 6 << 30, level);
-        let client = cluster.client();
-        let counted = client.clone();
-        cluster.run(&client, move |tree| async move {
-            // Requests may be repeated while a vpool first asks for the handle. That is no cost of credits.
-            let first = mount(&tree, false);
-            write_files(&first, "first", 60, 9000).await;
-            first.end().await.expect("stored");
-            let (mount, before) = (mount(&tree, true), counted.messages());
-            write_files(&mount, "d", files, 9000).await;
-            assert!(mount.has_unsynced());
-            mount.end().await.expect("stored");
-            counted.messages() - before
-        })
-    };
-    let (with, without) = (messages(3, 400), messages(2, 400));
-    // To get the credit, raise it twice and release it, and the requests that wait in between.
-    assert!(without > 800 && with <= without + 20, "{with} messages with credits, and {without} without");
+fn far_from_any_limit_a_file_costs_no_request_to_the_leader() {
+    let cluster = Cluster::sized(2, 3, true, 6 << 30);
+    let about_objects = cluster.counter();
+    cluster.run(&cluster.client(), move |tree| async move {
+        let endpoint = Endpoint::of(tree.container.objects().env()).expect("it has one");
+        let (calls, requests) = (endpoint.counters().calls.get(), about_objects());
+        let mount = mount(&tree, true);
+        write_files(&mount, "d", 400, 9000).await;
+        assert!(mount.has_unsynced());
+        mount.end().await.expect("stored");
+        let to_leader = (endpoint.counters().calls.get() - calls) - (about_objects() - requests);
+        // To get the credit, raise it twice and release it, and the requests that wait in between.
+        assert!((2..=10).contains(&to_leader), "{to_leader} requests");
+    });
 }
 
 #[test]
