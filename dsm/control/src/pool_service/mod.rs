@@ -122,7 +122,7 @@ impl<E: Env> PoolService<E> {
         let recalls = Recalls::new(env, &leadership);
         let budgets = Budgets::new(env, &leadership, &pools, &recalls);
         let commands = Commands::new(env, &leadership, &time, &budgets);
-        let surveyor = Surveyor::new(env, &leadership, &pools, &admission);
+        let surveyor = Surveyor::new(env, &pools, &admission);
         let handles = Handles::new(env, &leadership, &time, &pools, &admission, &recalls, &commands);
         let epochs = Epochs::new(env, &leadership, &time, &pools, &admission, &commands, &handles);
         let quotas = Quotas::new(env, &leadership, &pools, &admission, &recalls, &budgets, &commands);

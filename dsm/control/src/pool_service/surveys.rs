@@ -21,7 +21,7 @@ use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Clock, Env, Time, sync::Semaphore};
 use uuid::Uuid;
 
-use super::{Ask, admission::Admission, leadership::Leadership, pools::Pools, state::PoolState};
+use super::{Ask, admission::Admission, pools::Pools, state::PoolState};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// No answer is older, whatever its request allows.
@@ -143,7 +143,6 @@ fn summary(map: &PoolMap, is_one_space: bool, vpools: &[(TargetId, Space)]) -> P
 /// Asks the vpools about space.
 pub struct Surveyor<E: Env> {
     env: E,
-    leadership: Rc<Leadership<E>>,
     pools: Rc<Pools<E>>,
     admission: Rc<Admission<E>>,
 }
@@ -151,13 +150,11 @@ pub struct Surveyor<E: Env> {
 impl<E: Env> Surveyor<E> {
     pub fn new(
         env: &E,
-        leadership: &Rc<Leadership<E>>,
         pools: &Rc<Pools<E>>,
         admission: &Rc<Admission<E>>,
     ) -> Rc<Self> {
         Rc::new(Self {
             env: env.clone(),
-            leadership: leadership.clone(),
             pools: pools.clone(),
             admission: admission.clone(),
         })

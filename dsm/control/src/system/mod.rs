@@ -187,7 +187,6 @@ impl<E: Env> System<E> {
             service: service.clone(),
             register: register.clone(),
             roster: roster.clone(),
-            seats: seats.clone(),
             maps: maps.clone(),
             accounts: accounts.clone(),
             steering: steering.clone(),
