@@ -2,8 +2,6 @@
 //!
 //! `tracing` takes an unknown word for a module's name, and then logs nothing. So every word is checked here.
 
-mod former;
-
 /// The names of each level of `tracing`. DAOS has more levels: each maps to the level that hides none of its messages.
 const LEVELS: [(&str, &[&str]); 6] = [
     ("trace", &["TRACE"]),
@@ -89,21 +87,6 @@ const CRATES: [&str; 20] = [
     "glommio",
 ];
 
-/// One part of a filter of `tracing`.
-struct Directive {
-    /// A prefix of the names of modules.
-    module: String,
-    /// Empty, or a span in brackets.
-    span: String,
-    level: &'static str,
-}
-
-impl Directive {
-    fn selects(&self, module: &str) -> bool {
-        module.starts_with(&self.module)
-    }
-}
-
 /// Why a mask is refused.
 #[derive(Debug)]
 pub struct BadMask {
@@ -116,7 +99,7 @@ pub struct BadMask {
 /// Translates a mask into a filter of `tracing`. Modules that the mask does not cover log errors, as in DAOS.
 pub fn to_filter(mask: &str) -> Result<String, BadMask> {
     let mut base = "error";
-    let mut directives = Vec::new();
+    let mut directives = String::new();
     for part in mask.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         if let Some(level) = level_of(part) {
             base = level;
@@ -129,7 +112,7 @@ pub fn to_filter(mask: &str) -> Result<String, BadMask> {
             None => (part, "trace"),
         };
         let (name, span) = selector.split_at(selector.find('[').unwrap_or(selector.len()));
-        let lowercase = former::name_in_0_3_0(name.trim().to_ascii_lowercase());
+        let lowercase = name.trim().to_ascii_lowercase();
         let is_alone = selector == part;
         let facility = FACILITIES.iter().find(|(names, _)| names.contains(&&*lowercase));
         let modules = match facility {
@@ -138,16 +121,9 @@ pub fn to_filter(mask: &str) -> Result<String, BadMask> {
             _ if is_alone => return Err(no_level(name)),
             _ => return Err(no_facility(name)),
         };
-        directives.extend(modules.iter().map(|module| Directive {
-            module: (*module).to_owned(),
-            span: span.to_owned(),
-            level,
-        }));
+        directives.extend(modules.iter().map(|module| format!(",{module}{span}={level}")));
     }
-    directives.extend(former::for_moved_modules(&directives, base));
-    let add =
-        |filter, Directive { module, span, level }: &Directive| format!("{filter},{module}{span}={level}");
-    let filter = directives.iter().fold(base.to_owned(), add);
+    let filter = format!("{base}{directives}");
     match tracing_subscriber::EnvFilter::try_new(&filter) {
         Ok(_) => Ok(filter),
         Err(error) => {
@@ -169,7 +145,7 @@ fn level_of(word: &str) -> Option<&'static str> {
 
 /// Whether the name selects anything. `tracing` compares prefixes, so `daos_ds` selects all crates of DSM, DSR and DSP.
 fn is_module(name: &str) -> bool {
-    let mut crates = CRATES.iter().chain(&former::CRATES);
+    let mut crates = CRATES.iter();
     match name.split_once("::") {
         Some((first, _)) => crates.any(|known| *known == first),
         None => name.len() >= "daos".len() && crates.any(|known| known.starts_with(name)),
@@ -226,6 +202,7 @@ mod tests {
             ("vos=loud", "loud", "DBUG"),
             ("ERR,voss=DEBUG", "voss", "rebuild"),
             ("doas_vos::tree=debug", "doas_vos::tree", "daos_vos"),
+            ("daos_dsm_service::system=debug", "daos_dsm_service::system", "daos_dsm_control"),
             ("=debug", "", "daos_vos"),
             ("daos[x=debug", "daos[x=debug", "INFO"),
         ] {
@@ -237,12 +214,11 @@ mod tests {
         }
     }
 
-    /// A facility or a former name would fall silent if its module were renamed.
+    /// A facility would fall silent if its module were renamed.
     #[test]
-    fn facilities_and_former_names_lead_to_modules_that_exist() {
+    fn facilities_lead_to_modules_that_exist() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let of_facilities = FACILITIES.iter().flat_map(|(_, modules)| modules.iter().copied());
-        for module in of_facilities.chain(former::moved().map(|(now, _)| now)) {
+        for module in FACILITIES.iter().flat_map(|(_, modules)| modules.iter().copied()) {
             let (name, path) = module.split_once("::").unwrap_or((module, "lib"));
             let folder = match name {
                 "daos_umem" => "vos/umem".to_owned(),
