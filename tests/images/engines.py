@@ -88,7 +88,12 @@ class Engines(System):
 
     def wait_for_pool(self) -> None:
         """Waits until each target of the pool is served."""
-        wait_until("the pool is served", lambda: (pool := self.pool()) and set(pool["target_states"]) == {"UP_IN"})
+
+        def is_served(pool: Any) -> bool:
+            elsewhere = sum(target["rank"] in pool.get("failed_over_ranks", []) for target in pool["targets"])
+            return bool(pool["target_states"].count("UP_IN") + elsewhere == len(pool["target_states"]))
+
+        wait_until("the pool is served", lambda: (pool := self.pool()) and is_served(pool))
 
     def wait_for_redundancy(self) -> None:
         """Waits until any one engine may fail."""

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use daos::{Capabilities, Client, Folding, TargetId, TargetSpace, TargetState, Tiers};
+use daos::{
+    Capabilities, Client, Folding, MemberEntry, MemberState, TargetId, TargetSpace, TargetState, Tiers,
+};
 use daos_program::{
     output::{Answer, Failure, table},
     system::printed,
@@ -28,8 +30,8 @@ pub async fn list(client: &Client) -> Result<Answer, Failure> {
     Ok(Answer::new(json!({ "pools": pools }), text))
 }
 
-/// State, space and targets of a pool.
-pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
+/// State, space and targets of a pool. `members` is empty for a caller who may not see the engines.
+pub async fn query(client: &Client, name: &str, members: &[MemberEntry]) -> Result<Answer, Failure> {
     let pool = client.pool_connect_as(name, Capabilities::READ).await?;
     let reply = pool.query(true).await;
     let tiers = pool.tiers().await;
@@ -43,9 +45,11 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
     let (scm, scm_free) = (sum(|space| space.scm_bytes), sum(|space| space.scm_bytes_free));
     let (block, block_free) = (sum(|space| space.block_bytes), sum(|space| space.block_bytes_free));
     let history = sum(|space| space.history_bytes);
-    let states = target_states(
+    let mut states = target_states(
         map.targets().iter().map(|vpool| (folding.target_of(vpool.id), vpool.state, vpool.is_lost())),
     );
+    let failed_over = mark_absent_engines(&mut states, members);
+    let has_several_engines = states.keys().map(|(rank, _)| rank).collect::<BTreeSet<_>>().len() > 1;
     let state_of = |space: &TargetSpace| {
         states.get(&(space.rank, space.index)).map_or_else(String::new, ToString::to_string)
     };
@@ -99,6 +103,13 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         show_size(history),
         table(&rows)
     );
+    if members.is_empty() && has_several_engines {
+        text +=
+            "a target is UP_IN while any engine serves its share; dmg system query shows which engines run\n";
+    }
+    for rank in &failed_over {
+        text += &format!("engine {rank} does not serve; other engines serve its share of the pool\n");
+    }
     let levels = levels(&reply.space);
     for Level { rd_fac, bytes, bytes_free } in &levels {
         text += &format!(
@@ -118,7 +129,7 @@ pub async fn query(client: &Client, name: &str) -> Result<Answer, Failure> {
         "containers": reply.containers, "handles": reply.handles, "target_states": states,
         "memory_bytes": scm, "memory_bytes_free": scm_free, "block_bytes": block, "block_bytes_free": block_free,
         "history_bytes": history, "is_nearly_full": warning.is_some(), "is_one_space": tiers == Tiers::Shared,
-        "targets": targets, "lost_ranks": lost, "levels": levels,
+        "targets": targets, "lost_ranks": lost, "failed_over_ranks": failed_over, "levels": levels,
     });
     Ok(Answer::new(response, text))
 }
@@ -138,6 +149,31 @@ fn target_states(
         }
     }
     states
+}
+
+/// Marks the targets of engines that are away or removed. Returns those engines whose vpools are all served elsewhere.
+///
+/// The pool map names a vpool after its first engine, and has it in service for as long as any replica serves it.
+fn mark_absent_engines(
+    states: &mut BTreeMap<(u32, u32), TargetState>,
+    members: &[MemberEntry],
+) -> BTreeSet<u32> {
+    let engines: BTreeMap<_, _> = members.iter().map(|member| (member.rank, member.state)).collect();
+    let (mut absent, mut unserved) = (BTreeSet::new(), BTreeSet::new());
+    for ((rank, _), state) in states.iter_mut().filter(|_| !engines.is_empty()) {
+        let shown = match engines.get(rank) {
+            Some(MemberState::Joined) => continue,
+            Some(_) => TargetState::Down,
+            None => TargetState::DownOut,
+        };
+        if *state == TargetState::UpIn {
+            *state = shown;
+            absent.insert(*rank);
+        } else {
+            unserved.insert(*rank);
+        }
+    }
+    &absent - &unserved
 }
 
 /// The space of the vpools that have more replicas than their pool.

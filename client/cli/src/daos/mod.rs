@@ -67,7 +67,7 @@ pub fn main() -> ExitCode {
 async fn run(client: &Client, command: Command, json: bool) -> Result<Answer, Failure> {
     match command {
         Command::Pool(PoolCommand::List) => pools::list(client).await,
-        Command::Pool(PoolCommand::Query { pool }) => pools::query(client, &pool).await,
+        Command::Pool(PoolCommand::Query { pool }) => pools::query(client, &pool, &[]).await,
         Command::Pool(PoolCommand::Quota { pool }) => crate::quotas::own(client, &pool).await,
         Command::Pool(PoolCommand::ListContainers { pool }) => containers::list(client, &pool).await,
         Command::Pool(PoolCommand::SetAttr { pool, name, value }) => {

@@ -12,6 +12,7 @@ use daos_types::parse_size;
 use super::{
     init::Init,
     pool_properties::{self, Setting},
+    ranks::{self, RankList},
     support::CollectLog,
 };
 use crate::{access::AclCommand, owner::NewOwner, quotas::SetQuota};
@@ -133,9 +134,9 @@ pub enum SystemCommand {
     /// after Ctrl-C, and may be repeated. Server files stay valid, and running clients follow.
     #[command(after_help = "Example: dmg system set-replicas 3,4,5")]
     SetReplicas {
-        /// 1, 3 or 5 ranks, as dmg system query lists them.
-        #[arg(required = true, value_name = "RANK,...", value_delimiter = ',')]
-        ranks: Vec<u32>,
+        /// 1, 3 or 5 ranks, such as 0-2 or 0,3,7.
+        #[arg(required = true, value_name = "RANK,...")]
+        ranks: Vec<RankList>,
     },
     /// Which engine leads the services.
     LeaderQuery,
@@ -177,9 +178,9 @@ pub enum SystemCommand {
 /// Engines that are to stop.
 #[derive(Debug, Args)]
 pub struct Stop {
-    /// Only the engines of these ranks, on any machine, as dmg system query lists them.
-    #[arg(long, short, value_name = "RANK,...", value_delimiter = ',')]
-    pub ranks: Vec<u32>,
+    /// Only the engines of these ranks, on any machine, such as 0-3,7.
+    #[arg(long, short, value_name = "RANK,...")]
+    pub ranks: Vec<RankList>,
     /// Also if data becomes unavailable until they start again. Returns without waiting.
     #[arg(long, requires = "ranks")]
     pub force: bool,
@@ -229,18 +230,18 @@ pub enum RebuildCommand {
 /// Which engines.
 #[derive(Debug, Args)]
 pub struct Ranks {
-    /// Ranks of the engines, as dmg system query lists them.
-    #[arg(required_unless_present = "ranks", value_name = "RANK", value_delimiter = ',')]
-    named: Vec<u32>,
+    /// Ranks of the engines, such as 0-3,7. dmg system query lists them.
+    #[arg(required_unless_present = "ranks", value_name = "RANK")]
+    named: Vec<RankList>,
     /// The same, in the words of DAOS.
-    #[arg(long, hide = true, value_delimiter = ',')]
-    ranks: Vec<u32>,
+    #[arg(long, hide = true)]
+    ranks: Vec<RankList>,
 }
 
 impl Ranks {
     /// All of them.
     pub fn all(&self) -> Vec<u32> {
-        [&self.named[..], &self.ranks[..]].concat()
+        [ranks::all(&self.named), ranks::all(&self.ranks)].concat()
     }
 }
 
@@ -273,13 +274,13 @@ pub enum UserCommand {
     Add {
         /// Name or number of the user.
         user: String,
-        /// Days for which the key is good [default: for ever].
+        /// Days for which the key is good [default: for ever; 90 on a lone engine, which cannot revoke keys].
         #[arg(long)]
         days: Option<u32>,
         /// Supplementary groups that the key holds, by name or number [default: all groups of the user on this machine].
         #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
         groups: Vec<String>,
-        /// Leave supplementary groups out. Clients of release 0.1.0 read only such keys.
+        /// Leave supplementary groups out.
         #[arg(long, conflicts_with = "groups")]
         no_groups: bool,
     },
@@ -333,9 +334,9 @@ pub enum PoolCommand {
         /// Space of the pool over all targets, for example 4GiB or 50% of what is free [default: all but the room for a repair].
         #[arg(long, short = 'z', value_parser = pool_size)]
         size: Option<PoolSize>,
-        /// Ranks of the engines that the pool shall lie on; for a pool without replicas this takes a --size in bytes [default: all].
-        #[arg(long, value_delimiter = ',')]
-        ranks: Vec<u32>,
+        /// Ranks of the engines that the pool shall lie on, such as 0-3,7; for a pool without replicas this takes a --size in bytes [default: all].
+        #[arg(long)]
+        ranks: Vec<RankList>,
         /// rd_fac:N, how many engines may fail at once (0 to 5). With it vpools_per_target:K (1 to 16): more vpools spread repairs more evenly,
         /// and take more memory [default: four for each engine, two in a pool of up to three engines, and at least one for each target].
         #[arg(long, short = 'P', value_name = "NAME:VALUE,...", value_delimiter = ',', value_parser = pool_properties::parse)]
@@ -383,9 +384,9 @@ pub enum PoolCommand {
     /// Each gives it as much space as the others do. A pool that was made with an rd_fac moves replicas to them in the background. In any other
     /// what is stored stays where it is, and new files and objects go where there is room.
     Extend {
-        /// Ranks of the engines [default: all that take no part yet].
-        #[arg(long, value_delimiter = ',')]
-        ranks: Vec<u32>,
+        /// Ranks of the engines, such as 0-3,7 [default: all that take no part yet].
+        #[arg(long)]
+        ranks: Vec<RankList>,
         /// Label or UUID of the pool.
         pool: String,
     },

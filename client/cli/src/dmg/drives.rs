@@ -51,9 +51,6 @@ impl Inventory {
                 return Err(format!("{}; see dmg system query", member.state));
             }
             match timeout(clock, clock.now() + PATIENCE, Listed::of(client, member.rank)).await {
-                Ok(Err(error)) if error.status() == Status::NO_SUCH_PROCEDURE.0 => {
-                    Err("it or the leader runs an older release; upgrade them".to_owned())
-                }
                 Ok(drives) => drives.map_err(|error| Failure::from(error).message),
                 Err(_) => Err("no reply in time; see its log".to_owned()),
             }

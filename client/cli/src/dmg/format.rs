@@ -39,7 +39,8 @@ pub fn run(arguments: &SystemArguments, force: bool) -> Result<Answer, Failure> 
     }
     let (mut formatted, mut report, mut failed) = (Vec::new(), Vec::new(), None);
     for folder in &folders {
-        match soon(|| Ok(System::read(folder)?)).and_then(|engine| format(&engine, force)) {
+        match soon(|| Ok(System::read(&folder.join("daos.json"))?)).and_then(|engine| format(&engine, force))
+        {
             Ok(client) => {
                 formatted.push(client);
                 report.push(format!("{}: formatted", folder.display()));

@@ -131,8 +131,8 @@ fn write(init: &Init, plan: &Plan) -> Result<Option<String>, Failure> {
         engine.pmem.as_deref().map(files::make_folder).transpose()?;
     }
     let (first, secret) = (&plan.engines[0], std::path::absolute(&init.output)?.with_file_name("secret"));
-    // With drives an address may be proposed that nobody has asked for. It must not be open to all.
-    let is_exposed = !first.drives.is_empty() && !first.address.is_loopback();
+    // Without a secret, other machines could connect to the address, and no user there could be let in.
+    let is_exposed = !first.address.is_loopback();
     let secret = (!init.replicas.is_empty() || plan.engines.len() > 1 || is_exposed).then_some(&*secret);
     let note = secret.map(|secret| files::secret(secret, &first.storage)).transpose()?;
     files::write(&init.output, 0o644, &plan.text(&init.replicas, init.copies, secret))?;

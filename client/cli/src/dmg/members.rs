@@ -40,13 +40,13 @@ pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Fail
             let time = utc(client.system_set_time().await? / 1000);
             Ok(Answer::new(json!({ "time": time }), format!("the system's time is {time}")))
         }
-        SystemCommand::SetReplicas { mut ranks } => {
+        SystemCommand::SetReplicas { ranks } => {
+            let mut ranks = super::ranks::all(&ranks);
             ranks.sort_unstable();
             client.system_set_replicas(&ranks).await?;
             let text = format!(
                 "engines that keep the metadata: {}\n\
-                 list them in mgmt_svc_replicas of new or emptied engines, and renew copies of daos.json before their engines are gone\n\
-                 clients of release 0.2.0 need the new daos.json and a restart, unless one of the first engines still keeps the metadata",
+                 list them in mgmt_svc_replicas of new or emptied engines, and renew copies of daos.json before their engines are gone",
                 named(ranks.iter().copied())
             );
             Ok(Answer::new(json!({ "ranks": ranks }), text))

@@ -6,11 +6,13 @@ mod drives;
 mod format;
 mod health;
 mod init;
+mod key_output;
 mod members;
 mod network;
 mod nodes;
 mod pool_properties;
 mod properties;
+mod ranks;
 mod rebuild;
 mod reshape;
 mod scan;
@@ -109,7 +111,7 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             drives::list(client, rank).await
         }
         Command::Storage(StorageCommand::Query(StorageQuery::Usage)) => storage::usage(client).await,
-        Command::Network(NetworkCommand::Test { ranks }) => network::test(client, &ranks).await,
+        Command::Network(NetworkCommand::Test { ranks }) => network::test(client, &ranks::all(&ranks)).await,
         Command::System(command) => members::run(client, command).await,
         Command::Container(ContainerCommand::SetOwner { pool, container, new }) => {
             owner::set_as_administrator(client, (&pool, &container), &new).await
@@ -117,13 +119,16 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
         Command::Node(command) => nodes::run(client, command).await,
         Command::User(command) => users::run(client, command).await,
         Command::Pool(PoolCommand::Create { size, ranks, properties, label }) => {
-            pool_create(client, size, ranks, pool_properties::redundancy(&properties)?, label).await
+            pool_create(client, size, ranks::all(&ranks), pool_properties::redundancy(&properties)?, label)
+                .await
         }
         Command::Pool(PoolCommand::GetProp { pool }) => pool_properties::get(client, &pool).await,
         Command::Pool(PoolCommand::SetProp { pool, property, force }) => {
             pool_properties::set(client, &pool, property, force).await
         }
-        Command::Pool(PoolCommand::Extend { ranks, pool }) => pool_extend(client, &pool, &ranks).await,
+        Command::Pool(PoolCommand::Extend { ranks, pool }) => {
+            pool_extend(client, &pool, &ranks::all(&ranks)).await
+        }
         Command::Pool(PoolCommand::Resize { size, pool }) => pool_resize(client, &pool, size).await,
         Command::Pool(PoolCommand::AcceptLoss { pool, keep }) => {
             let vpools = client.pool_accept_loss(&pool, keep).await?;
@@ -228,10 +233,6 @@ async fn pool_create(
         }
     };
     let pool = match made {
-        Err(error) if error.status() == Status::NO_SUCH_PROCEDURE.0 => {
-            let text = format!("{error}; replicas need formatted engines that are newer than release 0.1.0");
-            return Err(Failure::new(error.status(), text));
-        }
         // Nobody has asked for that size, so it is not the size that is wrong.
         Err(error) if size.is_none() && named.is_none() && error.status() == Status::INVALID.0 => {
             let why = match redundancy {
@@ -286,7 +287,7 @@ async fn pool_query(client: &Client, name: &str, lists_vpools: bool) -> Result<A
     let redundant =
         if members.is_empty() { None } else { RedundantPool::named(client, name, &members).await? };
     let safety = redundant.as_ref().map(|pool| pool.safety(&members));
-    let queried = pools::query(client, name).await;
+    let queried = pools::query(client, name, &members).await;
     let has_losses = queried.as_ref().is_ok_and(|answer| answer.response["lost_ranks"] != json!([]));
     let vpools = match redundant {
         Some(pool) => pool.vpools,

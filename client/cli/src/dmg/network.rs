@@ -3,7 +3,6 @@
 use daos::{Client, Drain, LinkFigures, MemberState};
 use daos_program::output::{Answer, Failure, show_latency, table};
 use daos_types::show_size;
-use daos_xstream::rpc::Status;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use serde_json::json;
@@ -38,7 +37,6 @@ pub async fn test(client: &Client, ranks: &[u32]) -> Result<Answer, Failure> {
         match client.link_test(from, to).await.map_err(Failure::from) {
             Ok(None) => {}
             Ok(figures) => links.push(Link { from, to, figures, error: None }),
-            Err(failure) if failure.status == Status::NO_SUCH_PROCEDURE.0 => return Err(failure),
             Err(Failure { message, .. }) => {
                 problems.push(format!("engine {from} to engine {to}: {message}"));
                 links.push(Link { from, to, figures: None, error: Some(message) });

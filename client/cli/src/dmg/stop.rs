@@ -21,7 +21,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const FAILOVER_MAX: Duration = Duration::from_secs(60);
 
 /// Stops the engines of some ranks.
-pub async fn run(client: &Client, Stop { mut ranks, force }: Stop) -> Result<Answer, Failure> {
+pub async fn run(client: &Client, Stop { ranks, force }: Stop) -> Result<Answer, Failure> {
+    let mut ranks = super::ranks::all(&ranks);
     ranks.sort_unstable();
     ranks.dedup();
     let before = client.members().await?.members;
@@ -43,7 +44,7 @@ pub async fn run(client: &Client, Stop { mut ranks, force }: Stop) -> Result<Ans
 pub fn machine(arguments: &SystemArguments) -> Result<Answer, Failure> {
     let folders = arguments.find()?.engine_folders();
     let stop = |folder: &PathBuf| {
-        let client = Client::connect_to(&System::read(folder)?, FabricChoice::Local)?;
+        let client = Client::connect_to(&System::read(&folder.join("daos.json"))?, FabricChoice::Local)?;
         client.block_on(client.system_call(system::STOP, &[], TIMEOUT))
     };
     let answers = if folders.len() > 1 {

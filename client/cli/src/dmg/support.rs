@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
@@ -46,7 +46,7 @@ pub fn collect(arguments: &SystemArguments, work: &CollectLog) -> Result<Answer,
     let name = format!("daos-{}", utc(now).replace([' ', ':'], "-"));
     let output = work.output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
     // For nobody else, and so is what comes of it.
-    let scratch = tempfile::tempdir()?;
+    let scratch = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o700)).tempdir()?;
     let folder = scratch.path().join(&name);
     fs::create_dir(&folder)?;
     let missing = gather(arguments, work, &folder)?;
@@ -80,7 +80,7 @@ fn gather(arguments: &SystemArguments, work: &CollectLog, folder: &Path) -> Resu
         ("cores.txt", &["lscpu"]),
         ("disks.txt", &["df", "-h"]),
         ("addresses.txt", &["ip", "-brief", "address"]),
-        ("journal.txt", &["journalctl", "--unit=daos-engine", "--no-pager", "--lines", JOURNAL_LINES]),
+        ("journal.txt", &["journalctl", "--unit=daos-engine*", "--no-pager", "--lines", JOURNAL_LINES]),
     ];
     let config = work.config.display().to_string();
     let check = ["daos_engine", "--config", &config, "--check"];

@@ -7,7 +7,7 @@ use daos::{
 use daos_program::{
     accounts::{fields_of, group_id, groups_of, numbers_of},
     moments::utc,
-    output::{Answer, Failure, table},
+    output::{Answer, Failure, table, warn},
     system::TIMEOUT,
 };
 use daos_xstream::{
@@ -19,7 +19,10 @@ use daos_xstream::{
 };
 use serde_json::json;
 
-use super::arguments::UserCommand;
+use super::{arguments::UserCommand, key_output};
+
+/// The default life of a key from a lone engine, which can neither list nor revoke it.
+const LONE_ENGINE_DAYS: u32 = 90;
 
 pub async fn run(client: &Client, command: UserCommand) -> Result<Answer, Failure> {
     match command {
@@ -70,18 +73,29 @@ async fn add(
     days: Option<u32>,
     named: Option<&[String]>,
 ) -> Result<Answer, Failure> {
+    let is_limited =
+        days.is_none() && client.users().await.is_err_and(|error| error.status() == Status::INVALID.0);
+    let days = days.or(is_limited.then_some(LONE_ENGINE_DAYS));
     let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
+    key_output::make_private()?;
     let request = postcard::to_stdvec(&(KeyRequest { uid, gid, expires }, &groups));
     let request = request.map_err(|error| Failure::new(22, error.to_string()))?;
-    let key = client.local_system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await.map_err(|error| {
-        match Failure::from(error) {
-            Failure { status, .. } if status == Status::NO_SUCH_PROCEDURE.0 => {
-                Failure::new(status, "this engine gives no keys: it has no `secret_file` in its server file, is not formatted, or is older than dmg")
-            }
+    let key = client.local_system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await.map_err(
+        |error| match Failure::from(error) {
+            Failure { status, .. } if status == Status::NO_SUCH_PROCEDURE.0 => Failure::new(
+                status,
+                "this engine gives no keys: it has no `secret_file` in its server file, or is not formatted",
+            ),
             other => other,
-        }
-    })?;
+        },
+    )?;
     client.user_add(uid, expires).await?;
+    if is_limited {
+        let end = utc(expires);
+        warn(&format!(
+            "the key expires on {end}, because a lone engine cannot revoke it; --days sets another life"
+        ));
+    }
     let key = String::from_utf8_lossy(&key).into_owned();
     Ok(Answer::new(json!({ "uid": uid, "gid": gid, "groups": groups, "expires": expires, "key": key }), key))
 }
@@ -184,6 +198,7 @@ async fn add_s3_key(
     profile: &str,
 ) -> Result<Answer, Failure> {
     let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
+    key_output::make_private()?;
     let key = S3Key::new(client.env().rng(), Identity { uid, gid }, groups, expires);
     client.s3_key_add(key.clone()).await?;
     let S3Key { id, secret, groups, .. } = key;

@@ -3,6 +3,8 @@
 use clap::{Args, Subcommand};
 use uuid::Uuid;
 
+use crate::dmg::ranks::RankList;
+
 #[derive(Debug, Subcommand)]
 pub enum StorageCommand {
     /// Drives, persistent memory and NUMA nodes of this machine. No engine has to run.
@@ -116,8 +118,8 @@ pub enum NetworkCommand {
     /// between two of its targets. The engines serve meanwhile. The exit code is 1 if a link fails or an engine is away.
     #[command(after_help = "Examples:\n  dmg network test\n  dmg network test --ranks 0,7")]
     Test {
-        /// Only between these engines. Each pair takes about half a second.
-        #[arg(long, short, value_name = "RANK,...", value_delimiter = ',')]
-        ranks: Vec<u32>,
+        /// Only between these engines, such as 0-3,7. Each pair takes about half a second.
+        #[arg(long, short, value_name = "RANK,...")]
+        ranks: Vec<RankList>,
     },
 }

@@ -35,7 +35,7 @@ pub struct Facts {
 /// What was heard of an engine on one way.
 pub struct Report {
     rank: u32,
-    /// `None`: it is too old to tell them on this way.
+    /// `None`: it does not report them.
     facts: Result<Option<Facts>, Failure>,
     lines: Vec<String>,
 }
@@ -114,7 +114,7 @@ impl Check<'_> {
                 Ok(Some(vitals)) => vitals,
                 Ok(None) => {
                     let lines = vec![rules::ENGINES_DIFFER.line(format!(
-                        "engine {rank} is checked only in part, until it and the leader are upgraded"
+                        "engine {rank} is checked only in part: it does not report its health; see its log"
                     ))];
                     return (Report { rank, facts: Ok(None), lines }, true);
                 }
