@@ -7,7 +7,7 @@
 //! DIR/daos.sock          socket of the `local` fabric; removed when it stops
 //! DIR/pools/UUID/N/      target N's share of a pool: heap, log, blocks
 //! DIR/vpools/POOL/N/     replicas of the vpools of pools that have a table
-//! DIR/copies/RANK/       what release 0.1.0 has kept of other engines, until it has moved there
+//! DIR/copies/RANK/       what release 0.1.0 has stored of other engines, until it has moved there
 //! DIR/system/            the metadata of a system of several engines, where this one keeps a copy of it; a lone engine's `clock`
 //! DIR/audit/             the audit log, which outlasts a format
 //! DIR/drives.*           of an engine with drives, on which pools, vpools, copies and cells then lie
@@ -49,6 +49,31 @@ const FORMAT_VERSION: u32 = 4;
 /// The one file in the folder of a drive of class `file` or `dcpm`.
 pub(crate) const DRIVE_FILE: &str = "daos.drive";
 const LOCK_FILE: Limit = Limit { what: "a lock file", bytes_max: 4096 };
+/// The names that an engine's folder can hold.
+const OURS: [&str; 20] = [
+    "engine.lock",
+    "superblock.json",
+    "superblock.json.new",
+    "daos.json",
+    "daos.json.new",
+    "daos.sock",
+    "daos.sock.lock",
+    "pools",
+    "vpools",
+    "system",
+    "copies",
+    "complete",
+    crate::audit::FOLDER,
+    daos_parity::FOLDER,
+    daos_drives::WITNESS,
+    "drives.released",
+    "drives.released.new",
+    DRIVE_FILE,
+    // A crash or a failing disk leaves the file of a disk test.
+    "disk-probe",
+    // A fresh file system has this folder at its root.
+    "lost+found",
+];
 
 /// A folder that this process, and no other, uses.
 pub struct Storage {
@@ -253,7 +278,7 @@ impl Storage {
         let Some(grown) = superblock.grown(config) else { return Ok(superblock) };
         match check_room(&self.directory, &grown) {
             Ok(()) => self.write_superblock(&grown)?,
-            // Release 0.1.0 has started with any `--size`.
+            // A development engine goes on with the capacity that it has.
             Err(error) if config.format_when_empty => {
                 tracing::warn!("{error}");
                 return Ok(superblock);
@@ -373,18 +398,20 @@ pub fn check_room(directory: &Path, grown: &Superblock) -> Result<(), StorageErr
     }
 }
 
-/// What the files of a folder take of the disk.
+/// What an engine's own files in its folder take of the disk.
 pub fn bytes_below(folder: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    // A fresh file system has this folder at its root, and only root may read it.
-    for entry in fs::read_dir(folder)?
-        .filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.file_name() == "lost+found"))
-    {
-        let entry = entry?;
-        let found = entry.metadata()?;
-        bytes += if found.is_dir() { bytes_below(&entry.path())? } else { found.blocks() * 512 };
+    // Only root may read `lost+found`.
+    let own = OURS.iter().filter(|name| **name != "lost+found").map(|name| folder.join(name));
+    fs::metadata(folder)?;
+    own.filter(|path| path.exists()).map(|path| bytes_of(&path)).sum()
+}
+
+fn bytes_of(path: &Path) -> io::Result<u64> {
+    let found = fs::symlink_metadata(path)?;
+    match found.is_dir() {
+        true => fs::read_dir(path)?.map(|entry| bytes_of(&entry?.path())).sum(),
+        false => Ok(found.blocks() * 512),
     }
-    Ok(bytes)
 }
 
 fn remove_if_there(path: &Path) -> io::Result<()> {
@@ -426,30 +453,6 @@ fn make_folder(path: &Path) -> io::Result<()> {
 
 /// Checks that an engine that runs as user `us` may take the folder. Nothing is changed.
 pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
-    const OURS: [&str; 20] = [
-        "engine.lock",
-        "superblock.json",
-        "superblock.json.new",
-        "daos.json",
-        "daos.json.new",
-        "daos.sock",
-        "daos.sock.lock",
-        "pools",
-        "vpools",
-        "system",
-        "copies",
-        "complete",
-        crate::audit::FOLDER,
-        daos_parity::FOLDER,
-        daos_drives::WITNESS,
-        "drives.released",
-        "drives.released.new",
-        DRIVE_FILE,
-        // A crash or a failing disk leaves the file of a disk test.
-        "disk-probe",
-        // A fresh file system has this folder at its root.
-        "lost+found",
-    ];
     let failed = |error| StorageError::Io { path: directory.to_owned(), error };
     let not_ours = |why: String| Err(StorageError::NotOurs { directory: directory.to_owned(), why });
     let found = fs::metadata(directory).map_err(failed)?;
@@ -462,6 +465,10 @@ pub fn check_folder(directory: &Path, us: u32) -> Result<(), StorageError> {
     }
     if found.mode() & 0o022 != 0 {
         return not_ours(format!("mode {:o} lets others write to it (chmod go-w)", found.mode() & 0o7777));
+    }
+    // An engine has taken this folder before. It removes only its own files, so others may lie beside them.
+    if ["engine.lock", "superblock.json"].iter().any(|name| directory.join(name).is_file()) {
+        return Ok(());
     }
     for entry in fs::read_dir(directory).map_err(failed)? {
         let found = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
@@ -510,6 +517,20 @@ mod tests {
         fs::write(folder.path().join("thesis.tex"), "years").unwrap();
         assert!(matches!(Storage::lock(folder.path()), Err(StorageError::Foreign { .. })));
         assert!(!folder.path().join("engine.lock").exists());
+    }
+
+    /// A note in its folder made an engine call its own data "not DAOS storage".
+    #[test]
+    fn a_stray_file_does_not_hinder_an_engine_and_is_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let (config, note) = (config(folder.path(), 2), folder.path().join("note.txt"));
+        let start = || Storage::lock(folder.path()).unwrap().open_or_format(&config, Uuid::nil()).unwrap();
+        let (formatted, bytes) = (start(), bytes_below(folder.path()).unwrap());
+        fs::write(&note, "hello").unwrap();
+        assert_eq!((start(), bytes_below(folder.path()).unwrap()), (formatted, bytes));
+        Storage::lock(folder.path()).unwrap().clear().unwrap();
+        start();
+        assert!(note.exists());
     }
 
     #[test]
