@@ -8,7 +8,7 @@ use crate::{ClientEnv, System, client::is_local, key::Network};
 
 /// Reads the engine's `daos.json` again, and gets a key from it. Returns its rank; `None` while it is alone or does not run.
 pub fn open_network(env: &ClientEnv, before: &System) -> Option<u32> {
-    let system = System::find_while(Some(&before.first_folder()?), || false)
+    let system = System::find_while(Some(&before.first_folder()?.join("daos.json")), || false)
         .ok()
         .filter(System::may_have_more_engines)?;
     let address = system.service_addresses().into_iter().find(|address| !is_local(address))?;

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     env,
     fs::File,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -11,7 +12,7 @@ use daos_types::input::Limit;
 use daos_xstream::Address;
 use serde::{Deserialize, Serialize};
 
-use crate::{DaosError, starting};
+use crate::{DaosError, error::shown, starting};
 
 /// Version of the protocol that this client speaks.
 pub const PROTOCOL: u32 = daos_xstream::rpc::PROTOCOL_VERSION as u32;
@@ -59,6 +60,8 @@ pub struct RankTarget {
 
 impl System {
     /// Reads the file; of a folder, its `daos.json`. If the engine of that folder is starting, it waits for the file, 30 s at most.
+    ///
+    /// A folder that another user has made in a place like `/var/tmp` is refused. Name its `daos.json` to use that user's engine.
     pub fn read(path: &Path) -> Result<Self, DaosError> {
         Self::read_while(path, || true)
     }
@@ -66,6 +69,13 @@ impl System {
     fn read_while(path: &Path, goes_on: impl FnMut() -> bool) -> Result<Self, DaosError> {
         let file: PathBuf = if path.is_dir() { path.join("daos.json") } else { path.to_owned() };
         let wrong = |why: String| DaosError::NoSystem { path: file.clone(), why };
+        if let Some((folder, owner)) = path.is_dir().then(|| foreign_folder(path)).flatten() {
+            return Err(wrong(format!(
+                "{} belongs to user {owner}, who could read all that you store there; choose another folder, \
+                 or name this file instead of its folder to trust that user",
+                shown(&folder)
+            )));
+        }
         if !starting::await_address_file(&file, goes_on) {
             return Err(wrong(
                 "its engine runs, but does not serve yet; its log says what it does".to_owned(),
@@ -143,4 +153,16 @@ impl System {
         let first = self.ranks.first().and_then(|rank| rank.targets.first());
         first.map(|target| target.addresses.clone()).unwrap_or_default()
     }
+}
+
+/// A folder or link on the way to `path` that anybody could have made, and that neither root nor this user owns. With its owner.
+fn foreign_folder(path: &Path) -> Option<(PathBuf, u32)> {
+    let trusted = [0, rustix::process::geteuid().as_raw()];
+    let ways = [std::path::absolute(path), path.canonicalize()];
+    ways.iter().flatten().flat_map(|way| way.ancestors()).find_map(|step| {
+        let is_in_public = step.parent()?.metadata().ok()?.mode() & 0o002 != 0;
+        // Without a slash at its end, a link is not followed.
+        let owner = step.components().as_path().symlink_metadata().ok()?.uid();
+        (is_in_public && !trusted.contains(&owner)).then(|| (step.to_owned(), owner))
+    })
 }
