@@ -5,12 +5,12 @@
 //! * Nothing is changed before both states are snapshots. The one of the state before stays, so a rollback can be undone.
 //! * Targets have stopped freeing the data of removed files before the state that is compared is taken.
 //! * A timed container has the snapshot of a round for as long as it has parts of both states. The next rollback ends that one.
-//! * Locks, the superblock, limits, sums and the count of allocated numbers stay as they are.
+//! * Locks, the superblock, limits, sums, the settings of an S3 bucket and the count of allocated numbers stay as they are.
 //! * Beside writers a rollback ends only when a comparison finds nothing left to do. A writer may have removed what it had restored.
 
 use daos_dsp::{
-    accounting,
-    history::{MarkedEntry, is_of_clients},
+    FsError, accounting,
+    history::{BucketFolder, MarkedEntry, is_of_clients},
     layout::{SUPERBLOCK_DKEY, superblock_object},
 };
 use daos_dsr::client::{Action, Patch};
@@ -43,7 +43,7 @@ pub struct RolledBack {
 }
 
 impl<E: Env> Pool<E> {
-    /// Gives a container the objects or files that it had at `epoch`. Snapshots, attributes and properties stay. It is refused while
+    /// Gives a container the objects or files that it had at `epoch`. Snapshots, attributes, properties and S3 settings stay. It is refused while
     /// others have the container open for writing, unless forced. `report` hears of the progress.
     ///
     /// A transactional container changes in one step. A timed one shows parts of both states until the call returns; after a failure,
@@ -76,9 +76,13 @@ impl<E: Env> Container<E> {
         let (is_posix, is_timed) = (self.is_posix(), self.handle().is_timed());
         self.settle(Some(to)).await?;
         self.check_lasting(to).await?;
+        let mut old_bucket = BucketFolder::default();
         if is_posix {
             // There was a file system then.
-            self.mount_at(to).await?;
+            let fs = self.mount_at(to).await?;
+            if is_timed {
+                old_bucket = fs.bucket_folder().await?;
+            }
         }
         if force && !is_timed {
             self.close_others().await?;
@@ -88,7 +92,7 @@ impl<E: Env> Container<E> {
             let is_superblock = (patch.object, &patch.dkey[..]) == (superblock_object(), SUPERBLOCK_DKEY);
             let stays =
                 is_superblock || is_of_clients(patch.object) || accounting::is_own_object(patch.object);
-            !(patch.counts_numbers() || is_posix && stays)
+            !(patch.counts_numbers() || is_posix && stays || old_bucket.is_revived_by(patch))
         };
         let (mut traffic, mut marked) = (Traffic::default(), Vec::new());
         let mut note = |patch: &Patch| {
@@ -108,6 +112,7 @@ impl<E: Env> Container<E> {
             Writing::begin(self).await?.end(Ok(())).await?;
         }
         let before = self.keep_present(BEFORE).await?;
+        let bucket = self.bucket_to_keep([Some(before), unfinished]).await?;
         for round in 0.. {
             if round > ROUNDS_MAX {
                 let message = "others keep changing the container, so it has parts of both states; stop them, and run this again";
@@ -126,10 +131,24 @@ impl<E: Env> Container<E> {
                 None => fs.clear_marks(&marked).await?,
             }
             fs.release_orphans(to).await?;
+            fs.keep_bucket_settings(&old_bucket, &bucket).await?;
         }
         self.release(ROUND, &[]).await?;
         self.release(TARGET, &[]).await?;
         Ok(RolledBack { before, unfinished, traffic })
+    }
+
+    /// The gateway's folder in the first of these states that has settings. An unfinished rollback may have removed them.
+    async fn bucket_to_keep(&self, states: [Option<Epoch>; 2]) -> Result<BucketFolder, DaosError> {
+        for epoch in states.into_iter().flatten().filter(|_| self.is_posix() && self.handle().is_timed()) {
+            match self.mount_at(epoch).await?.bucket_folder().await {
+                Ok(folder) if folder.has_settings() => return Ok(folder),
+                // An entry may have parts of two states.
+                Ok(_) | Err(FsError::Corrupt(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(BucketFolder::default())
     }
 
     /// Stops the freeing of data, and takes the snapshot of a round.

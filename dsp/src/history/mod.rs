@@ -1,6 +1,7 @@
 //! The past of a file system: what has changed as paths, the versions of one path, and taking over a state of another time or pool.
 
 mod adoption;
+mod bucket;
 mod entries;
 mod locating;
 mod paths;
@@ -11,6 +12,7 @@ use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_xstream::{Env, boxed};
 
 pub use adoption::{MarkedEntry, is_of_clients};
+pub use bucket::BucketFolder;
 pub use entries::{Entries, Named};
 pub use locating::Hints;
 pub use paths::{ChangeKind, PathChange, PathChanges};

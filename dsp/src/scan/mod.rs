@@ -63,7 +63,7 @@ const VALUE_BYTES_MAX: u32 = 400;
 const REQUESTS_AT_ONCE: usize = 64;
 
 /// The folder below the root in which an S3 gateway keeps settings, versions and uploads.
-const S3_FOLDER: &[u8] = b".daos-s3";
+pub(crate) const S3_FOLDER: &[u8] = b".daos-s3";
 
 /// A name that a scan has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
