@@ -95,7 +95,7 @@ def test_an_engine_without_encryption_works_until_that_is_required(node):
             wait_until("all replicas are in sync", lambda: data_may_fail(node.json("dmg", "pool", "query", "tank")) > 1)
         return shows_text(packets)
 
-    configure(node, 3)
+    configure(node, 3, bulk_encryption="offered")
     for number in range(3):
         node.start(number)
     node.wait_for_all()
@@ -113,6 +113,16 @@ def test_an_engine_without_encryption_works_until_that_is_required(node):
     node.wait_for_all()
     node.run("daos", "filesystem", "copy", "daos://tank/twice/off", "read", timeout=TIMEOUT_SECONDS)
     assert (node.parent / "read").read_bytes() == TEXT
+
+
+def test_an_engine_without_encryption_is_refused_by_default(node):
+    configure(node, 2)
+    node.start(0)
+    configure(node, 2, bulk_encryption="off")
+    node.start(1)
+    log = node.parent / "0.log"
+    wait_until("the engine is judged", lambda: "bulk" in log.read_text())
+    assert "bulk_encryption is required, so an engine that has bulk_encryption: off is refused" in log.read_text()
 
 
 def certificate(node, name):

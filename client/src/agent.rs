@@ -3,19 +3,17 @@
 //! # Invariants
 //!
 //! * The kernel says who asks. The agent reads nothing from a caller: it writes one line, and closes.
-//! * A client keeps the user of its first key, also after `setuid`.
 
 use std::{
     env,
     io::{self, ErrorKind, Read},
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use daos_dsm::client::DsmError;
-use daos_xstream::{Clock, Groups, Time, WallTime, rpc::Status};
+use daos_xstream::{Clock, Groups, rpc::Status};
 pub use daos_xstream_secure::NodeKey;
 use daos_xstream_secure::{Protected, Role, UserKey, Who};
 use rustix::net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType, sockopt};
@@ -29,8 +27,8 @@ const ANSWER_BYTES_MAX: u64 = 16 << 10;
 /// How long a client waits for its first key, and for a later one.
 const FIRST_PATIENCE: Duration = Duration::from_secs(10);
 const LATER_PATIENCE: Duration = Duration::from_millis(200);
-/// The time between two questions of a client.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The time between two attempts to get the first key.
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// Where the agent listens: as the variable `DAOS_AGENT_SOCKET` says, or else at the usual place.
 pub fn socket() -> PathBuf {
@@ -102,7 +100,7 @@ pub(crate) fn first_key(system: &str, clock: &ClientClock) -> Option<Result<User
             Err(error) if error.kind() == ErrorKind::NotFound => return None,
             // It may be restarting.
             Err(_) if clock.now() < end => {
-                daos_xstream_local::wait_readable(&[], PAUSE / 10);
+                daos_xstream_local::wait_readable(&[], PAUSE);
             }
             Err(error) => {
                 let text = format!(
@@ -115,69 +113,7 @@ pub(crate) fn first_key(system: &str, clock: &ClientClock) -> Option<Result<User
     }
 }
 
-/// A client's newest key from the agent. All its threads share it.
-pub(crate) struct Renewal {
-    socket: PathBuf,
-    /// With the end of the pause after the last question.
-    newest: Mutex<(UserKey, Time)>,
-}
-
-impl Renewal {
-    pub fn of(key: UserKey) -> Self {
-        Self { socket: socket(), newest: Mutex::new((key, Time(0))) }
-    }
-
-    /// The key for a new connection. The agent is asked if half of the last one's life is over, or an engine has refused it.
-    pub fn key(&self, system: &str, clock: &ClientClock, was_refused: bool) -> UserKey {
-        let (key, pause_end) = &mut *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        if (was_refused || is_half_over(key.who(), clock.wall())) && clock.now() >= *pause_end {
-            let answer = ask(&self.socket, LATER_PATIENCE).ok().filter(|answer| answer.system == system);
-            if let Some(Ok(new)) = answer.map(|answer| answer.key)
-                && new.who().uid == key.who().uid
-            {
-                *key = new;
-            }
-            *pause_end = clock.now() + PAUSE;
-        }
-        key.clone()
-    }
-}
-
-/// Its serial is the time at which it was made.
-fn is_half_over(who: Who, now: WallTime) -> bool {
-    now.0 / 1000 >= who.serial.midpoint(who.expires.saturating_mul(1_000_000))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{io::Write, os::unix::net::UnixListener, thread};
-
-    use daos_xstream_secure::{NodeClaim, Secret};
-
-    use super::*;
-
-    fn key_of(uid: u32, serial: u64) -> UserKey {
-        let claim =
-            NodeClaim { subject: 1, serial: 1, expires: 0, uids: (1, 9), gids: (1, 9), root_as: None };
-        let node = Secret::new(&[b'x'; 32]).unwrap().give_to_node(claim);
-        node.vouch(Who { role: Role::User, uid, gid: uid, serial, expires: 1 }, Groups::default())
-    }
-
-    #[test]
-    fn a_renewal_after_setuid_does_not_change_the_user() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("agent.sock");
-        let agent = UnixListener::bind(&socket).unwrap();
-        let renewed = |uid| {
-            let renewal = Renewal { socket: socket.clone(), ..Renewal::of(key_of(7, 1)) };
-            let line = serde_json::to_vec(&Answer { system: "s".into(), key: Ok(key_of(uid, 2)) }).unwrap();
-            thread::scope(|scope| {
-                // On a busy machine the client may have given up.
-                scope.spawn(|| agent.accept().unwrap().0.write_all(&line).is_ok());
-                renewal.key("s", &ClientClock::default(), true)
-            })
-        };
-        assert!((0..20).any(|_| renewed(7) == key_of(7, 2)));
-        assert!((0..20).all(|_| renewed(8) == key_of(7, 1)));
-    }
+/// Another key from the agent at `socket`, if it answers at once.
+pub(crate) fn later_key(socket: &Path, system: &str) -> Option<UserKey> {
+    ask(socket, LATER_PATIENCE).ok().filter(|answer| answer.system == system)?.key.ok()
 }

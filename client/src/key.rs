@@ -1,25 +1,33 @@
 //! How a client proves over the network who it is.
 //!
 //! An engine on the same node gives a process its key: there the kernel says who asks. On a node without one the user has a file,
-//! or the node has an [agent](crate::agent).
+//! or the node has an [agent](crate::agent). Keys from an engine or an agent expire, and are renewed.
+
+mod renewal;
 
 use std::{
-    cell::LazyCell, env, fs::File, io::ErrorKind, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc,
+    cell::LazyCell,
+    env,
+    fs::File,
+    io::ErrorKind,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use daos_types::input::Limit;
 use daos_xstream::{
     Address, Clock, Env, FabricError,
-    rpc::{Call, Endpoint, EndpointConfig, Status, system},
+    rpc::{Call, Endpoint, EndpointConfig, system},
     timeout,
 };
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use daos_xstream_secure::{BulkEncryption, Keys, Secure, UserKey};
 
+use self::renewal::Renewal;
 use crate::{
-    ClientEnv, DaosError, Identity, System,
-    agent::{self, Renewal},
+    ClientEnv, DaosError, Identity, System, agent,
     client::is_local,
     env::{ClientClock, ClientRng},
     error::shown,
@@ -28,6 +36,8 @@ use crate::{
 
 /// How long an engine on the same node has to answer one request.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a renewal waits for such an engine. The client's calls wait meanwhile.
+const RENEWAL_TIMEOUT: Duration = Duration::from_millis(200);
 /// So many silent rounds are reported.
 const QUIET_ROUNDS: u32 = 3;
 const KEY_FILE: Limit = Limit { what: "a key file", bytes_max: 1 << 20 };
@@ -45,8 +55,8 @@ enum Missing {
 pub struct Network {
     toward: Address,
     key: Option<UserKey>,
-    /// With the system's name, if the key is from an agent.
-    renewal: Option<Arc<(String, Renewal)>>,
+    /// `None` if the key is from a file.
+    renewal: Option<Arc<Renewal>>,
 }
 
 impl Network {
@@ -57,9 +67,8 @@ impl Network {
         patience: Duration,
     ) -> Result<(Self, Secure<OfiFabric>), DaosError> {
         let below = endpoint_toward(toward, clock, rng)?;
-        let key = system.secured.then(|| obtain(system, clock, patience)).transpose()?;
-        let renewal = key.clone().filter(UserKey::is_from_agent);
-        let renewal = renewal.map(|key| Arc::new((system.system.clone(), Renewal::of(key))));
+        let (key, renewal) = system.secured.then(|| obtain(system, clock, patience)).transpose()?.unzip();
+        let renewal = renewal.flatten().map(Arc::new);
         let network = Self { toward: toward.clone(), key, renewal };
         let fabric = network.guard(below, clock);
         Ok((network, fabric))
@@ -75,7 +84,7 @@ impl Network {
         let fabric = Secure::new(below, Keys::User(key), move || own.now(), |_| None)
             .with_bulk_encryption(BulkEncryption::Offered);
         let (Some(renewal), clock) = (self.renewal.clone(), clock.clone()) else { return fabric };
-        fabric.with_renewal(move |was_refused| renewal.1.key(&renewal.0, &clock, was_refused))
+        fabric.with_renewal(move |was_refused| renewal.key(&clock, was_refused))
     }
 
     /// Whom the agent has taken this process for. That is another account for root.
@@ -94,8 +103,13 @@ fn endpoint_toward(
     OfiFabric::open(OfiConfig::client_of(address.clone()), move || clock.now(), rng.clone())
 }
 
-fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<UserKey, DaosError> {
-    let local: Vec<Address> = system.engines().into_iter().flatten().filter(is_local).collect();
+/// The first key, and the way to later ones.
+fn obtain(
+    system: &System,
+    clock: &ClientClock,
+    patience: Duration,
+) -> Result<(UserKey, Option<Renewal>), DaosError> {
+    let local: Vec<Address> = system.engines().into_iter().flatten().filter(is_on_this_node).collect();
     // Also where an engine gives the key, its user hears of a file that others can read.
     let from_file = read(system);
     let (other, begun, mut rounds) =
@@ -103,14 +117,16 @@ fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<Us
     loop {
         let mut silent = Vec::new();
         for address in &local {
-            match ask(address) {
-                Ok(key) => return Ok(key),
+            match ask(address, TIMEOUT) {
+                Ok(key) => return Ok((key.clone(), Some(renewal_by_engines(key, local.clone())))),
                 Err(Missing::Silent) => silent.push(address),
                 Err(Missing::Refused) => {}
             }
         }
-        let (Err(_), Some(address)) = (&*other, silent.first().copied().or(local.first())) else {
-            return (*other).clone();
+        let address = match (&*other, silent.first(), local.first()) {
+            (Ok(key), ..) => return Ok((key.clone(), renewal_by_agent(key, system))),
+            (Err(_), Some(&address), _) | (Err(DaosError::NoKey { .. }), None, Some(address)) => address,
+            (Err(error), ..) => return Err(error.clone()),
         };
         let rank = system.ranks_by_address()[address];
         let what = format!(
@@ -124,6 +140,22 @@ fn obtain(system: &System, clock: &ClientClock, patience: Duration) -> Result<Us
             warn(&format!("still waiting for {what}"));
         }
     }
+}
+
+/// A copy of `daos.json` also has the sockets of the machine that it is from.
+fn is_on_this_node(address: &Address) -> bool {
+    let socket = address.rest().rsplit_once('#').map(|(socket, _)| Path::new(socket));
+    is_local(address)
+        && socket.and_then(Path::parent).is_none_or(|folder| folder.try_exists().unwrap_or(true))
+}
+
+fn renewal_by_engines(key: UserKey, local: Vec<Address>) -> Renewal {
+    Renewal::new(key, move || local.iter().find_map(|address| ask(address, RENEWAL_TIMEOUT).ok()))
+}
+
+fn renewal_by_agent(key: &UserKey, system: &System) -> Option<Renewal> {
+    let (socket, system) = (agent::socket(), system.system.clone());
+    key.is_from_agent().then(|| Renewal::new(key.clone(), move || agent::later_key(&socket, &system)))
 }
 
 /// The user's file unless it has expired, or else what the agent gives.
@@ -140,24 +172,19 @@ fn without_engine(
 }
 
 /// Asks an engine on this node.
-fn ask(address: &Address) -> Result<UserKey, Missing> {
+fn ask(address: &Address, patience: Duration) -> Result<UserKey, Missing> {
     let env = ClientEnv::without_network().map_err(|_| Missing::Refused)?;
     let endpoint = Endpoint::new(&env, EndpointConfig::default());
     let asking = async {
         let peer = endpoint.connect(address).await.ok()?;
-        let call = |opcode| Call { opcode, timeout: TIMEOUT, ..Call::default() };
-        let reply = match endpoint.call(peer, &call(system::KEY_WITH_GROUPS), &[]).await {
-            // An engine of release 0.1.0.
-            Err(error) if error.status() == Status::NO_SUCH_PROCEDURE => {
-                endpoint.call(peer, &call(system::KEY), &[]).await.ok()?
-            }
-            reply => reply.ok()?,
-        };
+        let (opcode, flags) = (system::KEY_WITH_GROUPS, system::RENEWS_KEY);
+        let call = Call { opcode, flags, timeout: patience, ..Call::default() };
+        let reply = endpoint.call(peer, &call, &[]).await.ok()?;
         std::str::from_utf8(reply.body()).ok()?.parse().ok()
     };
     // One that stands still takes connections, too.
     let clock = env.clock();
-    let end = clock.now() + TIMEOUT;
+    let end = clock.now() + patience;
     let key = env.block_on(timeout(clock, end, asking)).ok().flatten();
     key.ok_or(if clock.now() < end { Missing::Refused } else { Missing::Silent })
 }

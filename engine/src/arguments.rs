@@ -43,7 +43,8 @@ pub struct Arguments {
     #[arg(long, value_parser = daos_types::parse_size, value_name = "SIZE", conflicts_with = "config")]
     pub memory: Option<u64>,
     /// Fabrics of a development engine: local (shared memory), tcp (libfabric on loopback), or both.
-    #[arg(long, default_value = "local,tcp", conflicts_with = "config")]
+    /// Over tcp, any user of this machine can claim any user ID.
+    #[arg(long, default_value = "local", conflicts_with = "config")]
     pub fabric: String,
     /// Whether a development engine compares what it stores with its checksums in the background: timed (once a week, at
     /// 8 MiB/s for each target) or off.
@@ -87,9 +88,6 @@ pub struct Arguments {
     /// With `--clear`: all engines of the server file, or none of them if one runs.
     #[arg(long, conflicts_with = "engine")]
     pub all_engines: bool,
-    /// Refused. Engines of release 0.1.0 start processes with it.
-    #[arg(long, num_args = 2, value_names = ["RANK", "TURN"], requires = "config", conflicts_with_all = ["dev", "take_over"], hide = true)]
-    pub stand_in: Option<Vec<u64>>,
     /// What to log, such as `INFO`, `ERR,rdb=DEBUG` or `daos_dsm=debug,warn`, in any letter case [default: the server file's log_mask, or info].
     #[arg(long, env = "DAOS_LOG", value_name = "FILTER")]
     pub log: Option<String>,

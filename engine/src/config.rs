@@ -7,12 +7,14 @@ mod clashes;
 mod file;
 mod hardware;
 mod membership;
+mod paths;
 mod report;
 mod tiers;
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
+    time::Duration,
 };
 
 use daos_dsm_target::ScrubConfig;
@@ -34,6 +36,8 @@ pub(crate) use hardware::is_tmpfs;
 
 /// So one user gets a job of 12,288 ranks.
 pub const CLIENTS_PER_TARGET: u32 = 16_384;
+/// Long, because clients of release 0.4.0 do not renew their keys.
+pub const LOCAL_KEY_LIFE: Duration = Duration::from_secs(90 * 86_400);
 /// Bytes in a GiB: the unit of sizes in the server file.
 const GIB: u64 = 1 << 30;
 /// The smallest share of storage that a target can work with, in bytes.
@@ -94,6 +98,8 @@ pub struct Config {
     pub secret_file: Option<PathBuf>,
     /// Whether bulk data is encrypted on the network. Without a secret nothing is.
     pub bulk_encryption: BulkEncryption,
+    /// The longest life of a key that a process of this machine gets for its own user.
+    pub local_key_life: Duration,
     /// The system of several engines that this one belongs to; `None`: it is alone.
     pub membership: Option<Membership>,
     /// The `rd_fac` of new pools for which none is named.
@@ -212,6 +218,7 @@ impl Config {
             fault_path: None,
             secret_file: None,
             bulk_encryption: BulkEncryption::default(),
+            local_key_life: LOCAL_KEY_LIFE,
             membership: None,
             copies: 0,
             takes_over: false,
@@ -442,6 +449,50 @@ engines:
             let error = parse(&FILE.replace(from, to)).unwrap_err();
             assert!(error.contains(reason), "{to}: {error}");
         }
+    }
+
+    /// `scm_mount: ~/daos` passed `--check`, and the engine made a folder `~` where it was started.
+    #[test]
+    fn a_path_must_not_depend_on_a_shell_or_the_working_folder() {
+        let top = [
+            "secret_file",
+            "control_log_file",
+            "socket_dir",
+            "telemetry_password_file",
+            "telemetry_cert_file",
+            "telemetry_key_file",
+        ];
+        for path in ["~/daos", "$HOME/daos", "daos", "./daos", "/home/$USER/daos"] {
+            let mut files = vec![
+                ("scm_mount", FILE.replace("scm_mount: /srv/daos", &format!("scm_mount: {path}"))),
+                ("bdev_list", FILE.replace("/srv/daos/blocks", path)),
+                ("bdev_exclude", format!("{FILE}bdev_exclude: [{path}]")),
+                ("log_file", FILE.replace("first_core: 0", &format!("log_file: {path}"))),
+            ];
+            files.extend(top.map(|key| (key, format!("{FILE}{key}: {path}"))));
+            for (key, text) in files {
+                let error = parse(&text).unwrap_err();
+                assert!(error.contains(&format!("{key}: {path:?}")), "{key}: {path}: {error}");
+            }
+        }
+        parse(&format!("{FILE}bdev_exclude: [\"0000:81:00.0\", /dev/sdz]")).unwrap();
+    }
+
+    #[test]
+    fn a_host_list_is_no_host() {
+        for hosts in ["node[1-3]", "127.0.0.[1-3]:31316", "a,b,c", "a b c", "node{1..3}", ""] {
+            let error = parse(&format!("{FILE}secret_file: /s\nmgmt_svc_replicas: [{hosts:?}]")).unwrap_err();
+            assert!(error.contains(&format!("mgmt_svc_replicas: {hosts:?} is not one host")), "{error}");
+        }
+    }
+
+    #[test]
+    fn bulk_encryption_is_required_by_default() {
+        let with = |lines: &str| parse(&format!("{FILE}{lines}")).map(|config| config.bulk_encryption);
+        assert_eq!(with("secret_file: /s"), Ok(BulkEncryption::Required));
+        assert_eq!(with("secret_file: /s\nbulk_encryption: offered"), Ok(BulkEncryption::Offered));
+        assert!(with("").is_ok(), "an engine without a secret has no peers on the network");
+        assert!(with("bulk_encryption: required").unwrap_err().contains("without `secret_file`"));
     }
 
     #[test]

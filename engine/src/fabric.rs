@@ -1,12 +1,15 @@
 //! The endpoints of an engine: shared memory for this node, libfabric for the network, one of each per xstream.
 //!
-//! An engine that has a secret lets nobody in over the network without a key. One without, for development, lets everybody in.
+//! An engine that has a secret lets nobody in over the network without a key. One without takes all connections. Its services then refuse
+//! such callers, except on a development engine.
+
+use std::time::Duration;
 
 use daos_dsm::access::{NODE_SUBJECTS, Revocations};
 use daos_xstream::{CoreId, FabricError, Pair, WallTime};
 use daos_xstream_local::{LocalOptions, LocalServer};
 use daos_xstream_ofi::OfiFabric;
-use daos_xstream_secure::{BulkEncryption, Keys, Protected, Role, Secret, Secure, Who};
+use daos_xstream_secure::{BulkEncryption, EXPIRED_KEY, Keys, Protected, Role, Secret, Secure, Who};
 
 use crate::{
     config::{Config, Network},
@@ -39,6 +42,15 @@ pub fn serial(now: WallTime, revoked_until_us: Option<u64>) -> u64 {
     (now.0 / 1000).max(revoked_until_us.map_or(0, |until| until + 1))
 }
 
+/// The life of a key that its client renews. For almost so long the client works on while this engine is down.
+const RENEWED_KEY_LIFE: Duration = Duration::from_secs(7 * 86_400);
+
+/// When the key expires that a process of this machine gets now, in seconds since 1970.
+pub fn own_key_expiry(now: WallTime, life_max: Duration, is_renewed: bool) -> u64 {
+    let life = if is_renewed { life_max.min(RENEWED_KEY_LIFE) } else { life_max };
+    now.0.div_ceil(1_000_000_000) + life.as_secs()
+}
+
 /// Why somebody with a key is not let in.
 fn objection(who: &Who, revocations: &Revocations) -> Option<&'static str> {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec.cast_unsigned();
@@ -46,7 +58,7 @@ fn objection(who: &Who, revocations: &Revocations) -> Option<&'static str> {
     if who.expires != 0 && who.expires <= now {
         return Some(match is_node {
             true => "this node's key has expired; ask an administrator for another one (dmg node add)",
-            false => "the key has expired; ask for another one (dmg user add)",
+            false => EXPIRED_KEY,
         });
     }
     let given_us = if who.serial < SERIAL_MAX { who.serial } else { 0 };
@@ -140,5 +152,19 @@ impl FabricMaker {
             }
             None => Secure::open(opened),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::LOCAL_KEY_LIFE;
+
+    #[test]
+    fn the_key_of_a_local_user_expires() {
+        const DAY: u64 = 86_400;
+        let life = |max, is_renewed| own_key_expiry(WallTime(5_000_000_000), max, is_renewed) - 5;
+        assert_eq!([life(LOCAL_KEY_LIFE, false), life(LOCAL_KEY_LIFE, true)], [90 * DAY, 7 * DAY]);
+        assert_eq!([false, true].map(|is_renewed| life(Duration::from_secs(DAY), is_renewed)), [DAY; 2]);
     }
 }

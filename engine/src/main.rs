@@ -5,7 +5,10 @@
 use std::{
     fs::OpenOptions,
     io::{self, Write},
-    os::unix::{fs::MetadataExt, process::CommandExt},
+    os::unix::{
+        fs::{MetadataExt, OpenOptionsExt},
+        process::CommandExt,
+    },
     process::{Command, ExitCode},
 };
 
@@ -47,10 +50,6 @@ fn main() -> ExitCode {
 
 fn start() -> anyhow::Result<()> {
     let arguments = parse_arguments();
-    anyhow::ensure!(
-        arguments.stand_in.is_none(),
-        "this release has no stand-ins; stop all engines of the former release, then start the new ones"
-    );
     // clap waives `requires` beside a flag that conflicts with the required one.
     anyhow::ensure!(arguments.clear || !arguments.all_engines, "--all-engines goes with --clear only");
     if arguments.check {
@@ -121,7 +120,7 @@ fn clear(configs: &[Config]) -> anyhow::Result<()> {
         storage.clear()?;
         // A full disk must not prevent this, so it may take a second attempt.
         let has_log = noted.or_else(|_| audit::note_clearing(&config.directory)).context("the audit log")?;
-        let rest = if has_log { ", but for its audit log, which release 0.2.0 refuses" } else { "" };
+        let rest = if has_log { ", but for its audit log" } else { "" };
         let next = "start the engine, and run dmg storage format";
         writeln!(io::stdout(), "{} is empty now{rest}: {next}", name(config))?;
     }
@@ -147,7 +146,7 @@ fn start_log(config: &Config, registry: &Registry) -> anyhow::Result<Log> {
     let log = match &config.log_file {
         None => Log::to_stderr(lost).context("writing the log to standard error")?,
         Some(path) => {
-            let file = OpenOptions::new().create(true).append(true).open(path);
+            let file = OpenOptions::new().create(true).append(true).mode(0o640).open(path);
             let file = file.with_context(|| format!("log file {}", path.display()))?;
             Log::start(file, lost).context("starting the log")?
         }

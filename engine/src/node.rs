@@ -361,6 +361,7 @@ impl Node {
         let (node, format_env) = (self.clone(), env.clone());
         let service =
             SystemService::new(info, self.0.registry.clone(), may_administer, move || shutdown.request())
+                .hiding_metrics(!self.0.config.format_when_empty)
                 .with_format(move |force| node.format(&format_env, force));
         let given = Rc::new(Cell::new(None));
         let service = match self.0.secret.clone() {
@@ -376,7 +377,9 @@ impl Node {
                     },
                 );
                 let (env, revocations, given, secret) = own();
-                service.with_keys(move |KeyRequest { uid, gid, expires }, groups| {
+                let (clock, life) = (env.clock().clone(), self.0.config.local_key_life);
+                let own_expiry = move |is_renewed| fabric::own_key_expiry(clock.wall(), life, is_renewed);
+                service.with_keys(own_expiry, move |KeyRequest { uid, gid, expires }, groups| {
                     let serial = fabric::serial(env.clock().wall(), revocations.of(uid));
                     let who = Who { role: Role::User, uid, gid, serial, expires };
                     given.set(Some(who));

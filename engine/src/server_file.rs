@@ -6,7 +6,7 @@ mod foreign;
 mod read;
 mod section;
 
-use std::path::PathBuf;
+use std::{num::NonZeroU32, path::PathBuf};
 
 use daos_xstream_secure::BulkEncryption;
 
@@ -43,8 +43,10 @@ pub struct ServerFile {
     pub fault_path: Option<String>,
     /// File with the system's secret, mode 0600, the same on all machines. Without it clients of this machine only are served.
     pub secret_file: Option<PathBuf>,
-    /// Whether large reads and writes, and copies, are encrypted on the network: `offered` (with each peer that can; the default), `required` (older peers are refused) or `off`.
-    pub bulk_encryption: BulkEncryption,
+    /// Whether large reads and writes, and copies, are encrypted on the network: `required` (other peers are refused; the default), `offered` (except with engines that have `off`) or `off`.
+    pub bulk_encryption: Option<BulkEncryption>,
+    /// The longest life, in seconds, of the keys that users of this machine get automatically. 90 days if it is left out.
+    pub local_key_seconds: Option<NonZeroU32>,
     /// The `rd_fac` of new pools for which none is named, 0 to 5. The same on all machines.
     pub copies: u8,
     /// PCI addresses or devices that no `bdev_list` may name.

@@ -7,7 +7,7 @@ use daos_xstream::{
     Credentials, Env, PeerId,
     rpc::{
         Request, Responder, Service, Status,
-        system::{FORMAT, KEY, KEY_WITH_GROUPS, NODE_KEY, NodeKeyRequest, STOP, SystemService},
+        system::{FORMAT, KEY_WITH_GROUPS, NODE_KEY, NodeKeyRequest, STOP, SystemService},
     },
 };
 use daos_xstream_secure::Who;
@@ -34,7 +34,7 @@ impl<E: Env> Service<E> for AuditedSystem<E> {
     fn call(&self, request: Request<'_>, responder: Responder<E>) {
         let (action, is_for_key) = match request.header.opcode() {
             // Without a body a process asks for a key of its own user, as each client does.
-            KEY | KEY_WITH_GROUPS if !request.body.is_empty() => ("user_key_create", true),
+            KEY_WITH_GROUPS if !request.body.is_empty() => ("user_key_create", true),
             NODE_KEY => ("node_key_create", true),
             STOP => ("engine_stop", false),
             FORMAT => ("storage_format", false),

@@ -8,8 +8,9 @@ use daos_vos::ScrubRate;
 use daos_xstream_secure::BulkEncryption;
 
 use super::{
-    COPIES_MAX, Config, ConfigError, Fabrics, Network, PORT, Report, ScrubMode, TARGET_MEMORY_BYTES_MIN,
-    TARGETS_MAX, TlsFiles, check_targets, clashes, hardware, log_filter, membership, tiers, wrong,
+    COPIES_MAX, Config, ConfigError, Fabrics, LOCAL_KEY_LIFE, Network, PORT, Report, ScrubMode,
+    TARGET_MEMORY_BYTES_MIN, TARGETS_MAX, TlsFiles, check_targets, clashes, hardware, log_filter, membership,
+    paths, tiers, wrong,
 };
 use crate::{
     input::Input,
@@ -66,6 +67,7 @@ pub(super) fn engines(text: &str, path: &Path, wanted: Option<usize>) -> Result<
     let mut configs: Vec<Config> = Vec::new();
     if let Some(mut file) = ServerFile::parse(text, &mut report) {
         normalise(&mut file, &mut report);
+        paths::check(&file, &mut report);
         for (number, section) in file.engines.iter().enumerate() {
             let Some(section) = section else { continue };
             let first_core =
@@ -97,7 +99,7 @@ fn normalise(file: &mut ServerFile, report: &mut Report) {
             format!("choose between 0 and {COPIES_MAX}"),
         );
     }
-    if file.bulk_encryption == BulkEncryption::Required && file.secret_file.is_none() {
+    if file.bulk_encryption == Some(BulkEncryption::Required) && file.secret_file.is_none() {
         report.problem(
             "bulk_encryption",
             "nothing is encrypted without `secret_file`",
@@ -184,7 +186,7 @@ fn engine(file: &ServerFile, number: usize, section: &EngineSection, report: &mu
         drives: layout.drives,
         size: layout.size,
         memory_size: layout.memory_bytes.unwrap_or(0),
-        // Release 0.1.0 has accepted `scm_size: 0`.
+        // `scm_size` may be 0.
         memory_budget: budget.max(TARGET_MEMORY_BYTES_MIN * u64::from(targets)),
         fabrics: Fabrics {
             local: true,
@@ -204,7 +206,10 @@ fn engine(file: &ServerFile, number: usize, section: &EngineSection, report: &mu
         scrub: scrub_config(section, &format!("engines[{number}]"), report),
         fault_path: file.fault_path.clone(),
         secret_file: file.secret_file.clone(),
-        bulk_encryption: file.bulk_encryption,
+        bulk_encryption: file.bulk_encryption.unwrap_or_default(),
+        local_key_life: file
+            .local_key_seconds
+            .map_or(LOCAL_KEY_LIFE, |seconds| Duration::from_secs(seconds.get().into())),
         membership: None,
         copies: file.copies,
         takes_over: false,

@@ -12,9 +12,13 @@ pub(super) fn assign(file: &ServerFile, configs: &mut [Config], report: &mut Rep
     let networks: Vec<_> = configs.iter().filter_map(|config| config.fabrics.network.clone()).collect();
     let (Some(first), Some(Some(section))) = (networks.first(), file.engines.first()) else { return };
     let is_alone = file.engines.len() == 1;
-    // Files of release 0.1.0 keep their meaning. They have one engine, and name no interface.
+    // A file with one engine that names no interface has its own rules for `localhost` and the default port (docs/operations.md).
     let is_released_form = is_alone && first.host == section.fabric_iface;
     let mut listed = &file.mgmt_svc_replicas[..];
+    if let Some(entry) = listed.iter().find(|entry| !is_one_host(entry)) {
+        let remedy = "list each engine by itself, as HOST or HOST:PORT: [node1, node2, node3]";
+        return report.problem(KEY, format!("{entry:?} is not one host"), remedy);
+    }
     if listed == ["localhost"] && !(is_released_form && file.secret_file.is_some()) {
         report.notice(KEY, "no effect: with only `localhost`, the engines of this file are the whole system");
         listed = &[];
@@ -80,6 +84,12 @@ pub(super) fn assign(file: &ServerFile, configs: &mut [Config], report: &mut Rep
             report.notice(KEY, format!("{replica} has no address now, and is taken for another machine"));
         }
     }
+}
+
+/// False for a list or a pattern, such as `node[1-3]`. Only an IPv6 address has brackets, and it begins with one.
+fn is_one_host(entry: &str) -> bool {
+    let is_of_list = |letter: char| letter.is_whitespace() || ",[{*".contains(letter);
+    !entry.is_empty() && !entry.strip_prefix('[').unwrap_or(entry).contains(is_of_list)
 }
 
 fn is_quorum(replicas: &[String], report: &mut Report) -> bool {

@@ -235,13 +235,6 @@ impl Drives<'_> {
         if let StorageSection::Nvme { .. } = tier {
             return listed.iter().flat_map(|entry| self.nvme(entry, place)).map(drive).collect();
         }
-        for path in listed.iter().filter(|path| path.is_relative()) {
-            self.report.problem(
-                place,
-                format!("{path:?} is no absolute path"),
-                "begin it with /; PCI addresses need `class: nvme`",
-            );
-        }
         listed.iter().map(|path| drive((class, path.clone()))).collect()
     }
 

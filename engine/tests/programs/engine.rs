@@ -92,7 +92,7 @@ pub fn program(name: &str) -> Command {
     command
 }
 
-/// A development engine, of two targets unless told otherwise.
+/// A development engine, of two targets and both fabrics unless told otherwise.
 pub struct Engine {
     folder: TempDir,
     process: Option<Child>,
@@ -116,7 +116,7 @@ impl Engine {
     pub fn start_logging_to(stderr: Option<File>, arguments: &[&str]) -> Self {
         let folder = tempfile::Builder::new().prefix("daos-programs-").tempdir().expect("a folder");
         let mut arguments: Vec<_> = arguments.iter().map(|argument| argument.to_string()).collect();
-        for usual in [["--targets", "2"], ["--log", "info"]] {
+        for usual in [["--targets", "2"], ["--log", "info"], ["--fabric", "local,tcp"]] {
             if !arguments.iter().any(|argument| argument == usual[0]) {
                 arguments.extend(usual.map(str::to_owned));
             }

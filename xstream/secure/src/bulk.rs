@@ -23,11 +23,11 @@ pub(crate) mod layout;
 /// Whether bulk data is encrypted. Both sides of a connection agree on that in the handshake, which nobody else can change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BulkEncryption {
-    /// Never. This is how earlier releases behave.
+    /// Never.
     Off,
     /// With each peer that offers it, too.
-    #[default]
     Offered,
     /// Always. Other peers are refused.
+    #[default]
     Required,
 }

@@ -184,6 +184,9 @@ impl<F: Fabric> Secure<F> {
     }
 
     /// Asks `renewal` for the key before each handshake. Its argument says that an engine has refused the last one.
+    ///
+    /// Connections end with a key that is not from an agent. With such a key `renewal` is also asked at each look at the peers, so that
+    /// it has the next key by then.
     #[must_use]
     pub fn with_renewal(self, renewal: impl Fn(bool) -> UserKey + 'static) -> Self {
         if let Some(guard) = &self.guard {
@@ -222,6 +225,11 @@ impl<F: Fabric> Secure<F> {
         }
         let may_be_due = polls.is_multiple_of(POLLS_PER_LOOK) || !matches!(guard.round.get(), Round::Over);
         if may_be_due && (guard.now)() >= guard.next_look.get() {
+            if let (Keys::User(key), Some(renewal)) = (&guard.keys, guard.renewal.get())
+                && !key.is_from_agent()
+            {
+                renewal(false);
+            }
             self.look_at_callers(guard);
         }
     }
@@ -245,8 +253,8 @@ impl<F: Fabric> Guard<F> {
         let uid = (who.role == Role::User).then_some(who.uid);
         if named.insert(uid) {
             let peer = match uid {
-                Some(uid) => format!("an older client of user {uid}"),
-                None => "an engine that is older or has bulk_encryption: off".to_owned(),
+                Some(uid) => format!("a client of user {uid} that offers no encryption"),
+                None => "an engine that has bulk_encryption: off".to_owned(),
             };
             match is_accepted {
                 true => tracing::info!("bulk data is not encrypted for {peer}"),

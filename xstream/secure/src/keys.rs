@@ -56,7 +56,7 @@ struct ClaimHeader {
     role: U32,
     uid: U32,
     gid: U32,
-    /// Release 0.1.0 wrote zero here, so its keys are keys without supplementary groups.
+    /// Zero in the stored keys of release 0.1.0, which so have no supplementary groups.
     group_count: U32,
     serial: U64,
     expires: U64,
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_release_0_1_0_is_a_key_without_groups() {
+    fn a_stored_key_of_release_0_1_0_is_a_key_without_groups() {
         let released = "daos-user-1-02000000e8030000640000000000000007000000000000000900000000000000\
                         4868a05178e9f1392b5ecb404a95c081a252fb051bc25896fa45597b7bf8da45";
         let key = Secret::new(b"0123456789abcdef").unwrap().give(ALICE);

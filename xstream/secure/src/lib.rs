@@ -33,3 +33,4 @@ pub use bulk::BulkEncryption;
 pub use fabric::{LOOK_INTERVAL, Secure};
 pub use keys::{BadKey, Keys, Role, Secret, UserKey, Who};
 pub use nodes::{NodeClaim, NodeKey, Protected};
+pub use wire::EXPIRED_KEY;

@@ -21,6 +21,9 @@ pub const HANDSHAKE_BYTES_MAX: usize = 128;
 pub const STALE_KEY: &str =
     "the key from this node's agent has expired; check the agent and the node's clock";
 
+/// The refusal of any other key that has expired. Callers that renew their keys recognise this text.
+pub const EXPIRED_KEY: &str = "the key has expired; ask for another one (dmg user add)";
+
 /// What a message is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

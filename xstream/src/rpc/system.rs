@@ -8,8 +8,7 @@
 //! | `TELEMETRY` | offset, u32 little-endian | a piece of the metrics' text from there; empty at its end |
 //! | `STOP` | – | –; the engine shuts down after the reply |
 //! | `FORMAT` | one byte, 1 to format over data | – |
-//! | `KEY` | –, or for who may stop the engine a [`KeyRequest`], postcard | the key of the caller, or of that user, as text |
-//! | `KEY_WITH_GROUPS` | –, or a [`KeyRequest`] and [`Groups`] | the same, with supplementary groups in the key |
+//! | `KEY_WITH_GROUPS` | –, or for who may stop the engine a [`KeyRequest`] and [`Groups`], postcard | the key of the caller, or of that user, as text |
 //! | `NODE_KEY` | a [`NodeKeyRequest`], postcard | the key of a node, as text |
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
@@ -34,9 +33,6 @@ pub const STOP: Opcode = Opcode::new(module::SYSTEM, 4);
 /// Format the storage of an engine that waits for it. Who may stop the engine may do this.
 pub const FORMAT: Opcode = Opcode::new(module::SYSTEM, 5);
 
-/// Gives a caller the key by which other engines know him. Only where the kernel says who he is.
-pub const KEY: Opcode = Opcode::new(module::SYSTEM, 6);
-
 /// How an engine without formatted storage begins its refusals. The remedy follows.
 ///
 /// Their status is [`Status::TRY_AGAIN`], because other engines may serve in place of one whose disk was replaced.
@@ -48,8 +44,11 @@ pub fn unformatted(error: &RpcError) -> Option<&str> {
     message.strip_prefix(UNFORMATTED)
 }
 
-/// Like [`KEY`], but the key holds the user's supplementary groups. Clients of release 0.1.0 cannot read such a key.
+/// Gives a caller an expiring key for other engines, with the caller's groups. The kernel must say who calls. Number 6 is retired.
 pub const KEY_WITH_GROUPS: Opcode = Opcode::new(module::SYSTEM, 7);
+
+/// A flag of [`KEY_WITH_GROUPS`]: the caller renews its own key, so that key can have a short life.
+pub const RENEWS_KEY: u16 = 1;
 
 /// Makes the key of a node. Who may format may do this.
 pub const NODE_KEY: Opcode = Opcode::new(module::SYSTEM, 8);
@@ -106,8 +105,11 @@ pub struct KeyRequest {
 /// Formats the storage; the argument says whether data may be lost.
 type Format = dyn Fn(bool) -> Result<(), (Status, String)>;
 
-/// Makes the key of a user.
-type Give = dyn Fn(KeyRequest, Groups) -> String;
+/// Makes the keys of users.
+struct KeyMaker {
+    own_expiry: Box<dyn Fn(bool) -> u64>,
+    give: Box<dyn Fn(KeyRequest, Groups) -> String>,
+}
 
 /// The module. One per xstream.
 pub struct SystemService {
@@ -116,7 +118,8 @@ pub struct SystemService {
     may_stop: Box<dyn Fn(Option<Credentials>) -> bool>,
     stop: Box<dyn Fn()>,
     format: Option<Box<Format>>,
-    give: Option<Box<Give>>,
+    hides_metrics: bool,
+    keys: Option<KeyMaker>,
     give_to_node: Option<Box<dyn Fn(NodeKeyRequest) -> String>>,
     // What the pieces of a reading are cut from, for each reader: metrics go on changing between two of them.
     texts: RefCell<VecDeque<(PeerId, String)>>,
@@ -137,7 +140,8 @@ impl SystemService {
             may_stop,
             stop,
             format: None,
-            give: None,
+            hides_metrics: false,
+            keys: None,
             give_to_node: None,
             texts: RefCell::default(),
         }
@@ -149,9 +153,18 @@ impl SystemService {
         self
     }
 
-    /// The same, with a way to make keys.
-    pub fn with_keys(mut self, give: impl Fn(KeyRequest, Groups) -> String + 'static) -> Self {
-        self.give = Some(Box::new(give));
+    /// With `hides`, callers whom neither the kernel nor a key vouches for get no metrics.
+    pub fn hiding_metrics(self, hides: bool) -> Self {
+        Self { hides_metrics: hides, ..self }
+    }
+
+    /// Adds a way to make keys. `own_expiry` says when a caller's own key expires; its argument is [`RENEWS_KEY`].
+    pub fn with_keys(
+        mut self,
+        own_expiry: impl Fn(bool) -> u64 + 'static,
+        give: impl Fn(KeyRequest, Groups) -> String + 'static,
+    ) -> Self {
+        self.keys = Some(KeyMaker { own_expiry: Box::new(own_expiry), give: Box::new(give) });
         self
     }
 
@@ -161,29 +174,25 @@ impl SystemService {
         self
     }
 
-    /// `own_groups` is `None` for [`KEY`], whose keys hold no groups.
     fn key(
         &self,
         who: Option<Credentials>,
-        own_groups: Option<Groups>,
-        body: &[u8],
+        own_groups: Groups,
+        request: Request<'_>,
     ) -> Result<String, (Status, &'static str)> {
-        let give = self.give.as_ref().ok_or((Status::NO_SUCH_PROCEDURE, "nobody needs a key here"))?;
+        let KeyMaker { own_expiry, give } =
+            self.keys.as_ref().ok_or((Status::NO_SUCH_PROCEDURE, "nobody needs a key here"))?;
         // Over the network a key would only vouch for another one.
         let who = who.filter(|who| who.pid != 0);
         let who = who.ok_or((
             Status::ACCESS_DENIED,
             "nothing vouches for who you are; keys are made only on an engine's machine",
         ))?;
-        if body.is_empty() {
-            let request = KeyRequest { uid: who.uid, gid: who.gid, expires: 0 };
-            return Ok(give(request, own_groups.unwrap_or_default()));
+        if request.body.is_empty() {
+            let expires = own_expiry(request.flags() & RENEWS_KEY != 0);
+            return Ok(give(KeyRequest { uid: who.uid, gid: who.gid, expires }, own_groups));
         }
-        let request = match own_groups {
-            Some(_) => postcard::from_bytes(body),
-            None => postcard::from_bytes(body).map(|request| (request, Groups::default())),
-        };
-        match request {
+        match postcard::from_bytes(request.body) {
             Ok((request, groups)) if (self.may_stop)(Some(who)) => Ok(give(request, groups)),
             Ok(_) => Err((Status::NOT_PERMITTED, "only root and the user who runs the engine may do this")),
             Err(_) => Err((Status::INVALID, "not a request for a key")),
@@ -222,6 +231,10 @@ impl<E: Env> Service<E> for SystemService {
                 Ok(body) => responder.reply(&[&body]),
                 Err(error) => responder.fail(Status::INTERNAL, &error.to_string()),
             },
+            TELEMETRY if self.hides_metrics && responder.credentials().is_none() => responder.fail(
+                Status::ACCESS_DENIED,
+                "nothing vouches for who you are; without a secret_file only the engine's machine sees its metrics",
+            ),
             TELEMETRY => {
                 let Ok(offset) = <[u8; 4]>::try_from(request.body).map(u32::from_le_bytes) else {
                     return responder.fail(Status::INVALID, "the body is an offset of 4 bytes");
@@ -265,10 +278,10 @@ impl<E: Env> Service<E> for SystemService {
                 Ok(()) => responder.reply(&[]),
                 Err((status, message)) => responder.fail(status, &message),
             },
-            opcode @ (KEY | KEY_WITH_GROUPS) => {
+            KEY_WITH_GROUPS => {
                 // A caller with too many groups keeps what the user ID and the primary group permit.
-                let groups = (opcode == KEY_WITH_GROUPS).then(|| responder.groups().unwrap_or_default());
-                match self.key(responder.credentials(), groups, request.body) {
+                let groups = responder.groups().unwrap_or_default();
+                match self.key(responder.credentials(), groups, request) {
                     Ok(key) => responder.reply(&[key.as_bytes()]),
                     Err((status, text)) => responder.fail(status, text),
                 }

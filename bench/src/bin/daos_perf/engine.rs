@@ -136,7 +136,8 @@ impl Engine {
 pub fn keep(folder: &Path) -> anyhow::Result<()> {
     let program = std::env::current_exe()?.with_file_name("daos_engine");
     let engine = Command::new(&program)
-        .args(["--dev", "--targets", "1", "--log", "error", "--size", &ENGINE_BYTES.to_string(), "--dir"])
+        .args(["--dev", "--fabric", "local,tcp"])
+        .args(["--targets", "1", "--log", "error", "--size", &ENGINE_BYTES.to_string(), "--dir"])
         .arg(folder)
         .stdin(Stdio::null())
         .stdout(Stdio::null())

@@ -202,7 +202,7 @@ impl<F: Fabric> Guard<F> {
                     "this system requires encrypted bulk data (bulk_encryption: required): update this program"
                 }
                 Role::Engine => {
-                    "the peer requires encrypted bulk data (bulk_encryption: required): update this engine, or remove its bulk_encryption: off"
+                    "the peer requires encrypted bulk data (bulk_encryption: required): remove this engine's bulk_encryption: off"
                 }
             }
             .to_owned());

@@ -13,7 +13,7 @@ use super::{Call, Guard, PATIENCE, Peer, Secure};
 use crate::{
     Who,
     channel::Greeting,
-    wire::{Kind, STALE_KEY},
+    wire::{EXPIRED_KEY, Kind, STALE_KEY},
 };
 
 /// How soon a first message is sent again for which the fabric below had no room.
@@ -130,7 +130,7 @@ impl<F: Fabric> Guard<F> {
         let call = match greeting.finish(answer) {
             None => refused("the peer does not know the secret of this system"),
             Some(channel) if channel.bulk.is_none() && !self.accepts_plain(&Who::ENGINE) => refused(
-                "the peer does not encrypt bulk data, which is required here: update it, or remove its bulk_encryption: off",
+                "the peer does not encrypt bulk data, which is required here: remove its bulk_encryption: off",
             ),
             Some(channel) => Call::Open(Box::new(channel)),
         };
@@ -141,11 +141,14 @@ impl<F: Fabric> Guard<F> {
         let why: String =
             String::from_utf8_lossy(why).chars().filter(|c| !c.is_control()).take(200).collect();
         self.was_refused.set(true);
-        // The next attempt has a new key.
-        let is_passing = why == STALE_KEY && self.renewal.get().is_some();
-        self.fail_call(
-            id,
-            if is_passing { FabricError::Unreachable(why) } else { FabricError::Refused(why) },
-        );
+        // With a renewal the next attempt has a new key.
+        let error = match (&*why, self.renewal.get()) {
+            (STALE_KEY, Some(_)) => FabricError::Unreachable(why),
+            (EXPIRED_KEY, Some(_)) => FabricError::Unreachable(
+                "the key from this machine's engine has expired; check that engine and the clock".to_owned(),
+            ),
+            _ => FabricError::Refused(why),
+        };
+        self.fail_call(id, error);
     }
 }
