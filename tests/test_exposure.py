@@ -115,7 +115,7 @@ def test_a_node_with_a_copy_of_an_engines_file_hears_why_it_has_no_key(secured):
     node = ComputeNode(secured, "compute", "--days", 1)
     copy = (secured.folder / "daos.json").read_text()
     node.agent_file.write_text(copy.replace(str(secured.folder), str(node.folder / "absent")))
-    assert "dmg user add" in node.refused(0, "daos", "pool", "list")
+    assert "ask its administrator" in node.refused(0, "daos", "pool", "list")
     with node.running():
         assert "--root-as" in node.refused(0, "daos", "pool", "list")
 
