@@ -36,8 +36,7 @@ impl<E: Env> Client<E> {
             self.local_system_call(NODE_KEY, &request, TIMEOUT).await.map_err(|error| {
                 match Status(error.status()) {
                     status @ Status::NO_SUCH_PROCEDURE => {
-                        let message =
-                            "this engine gives no keys to nodes: it has no secret_file, or is too old";
+                        let message = "this engine gives no keys to nodes: it has no secret_file";
                         DsmError::Refused { status, message: message.to_owned() }.into()
                     }
                     _ => error,
