@@ -1,6 +1,8 @@
 """Each finding of `dmg system check` has a metric, and a rule in `alerts.yml` that reads it."""
 
+import json
 import re
+import subprocess
 
 import pytest
 from cluster import REPOSITORY, wait_until
@@ -34,6 +36,57 @@ def test_each_finding_of_an_engine_names_its_alert():
 def test_each_kind_that_engines_count_has_a_rule(shared_engine):
     counted = {KIND.match(series).groups() for series in metrics(shared_engine, "_findings")}
     assert counted == {kind for rule in RULES.values() for kind in KIND.findall(rule)}
+
+
+@pytest.fixture(scope="module")
+def promtool():
+    """Debian's package is only unpacked, because its installation would start a server."""
+    folder = REPOSITORY / "target/prometheus"
+    if not (program := folder / "usr/bin/promtool").exists():
+        folder.mkdir(parents=True, exist_ok=True)
+        script = (
+            "apt-get download prometheus || { apt-get update && apt-get download prometheus; }; dpkg-deb -x *.deb .; rm *.deb"
+        )
+        subprocess.run(["sh", "-ec", script], cwd=folder, check=True)
+    return program
+
+
+def test_no_rule_or_panel_mixes_two_systems():
+    for name, rule in RULES.items():
+        assert not re.search(r"\b(sum|count|min|max|avg|group)\b(?! by \(job\b)", rule), name
+    assert not re.search(r'"expr": .*engine_\w+\b(?!\{job=)', (REPOSITORY / "engine/package/grafana.json").read_text())
+
+
+@pytest.mark.slow
+def test_prometheus_tells_two_systems_apart(promtool, folder):
+    def system(job, leads="1x200", version="1", lost="0x200", release="1x200"):
+        labels = f'job="{job}",instance="{job}:9191"'
+        return {
+            f"up{{{labels}}}": "1x200",
+            f'engine_release{{{labels},version="{version}"}}': release,
+            f"engine_system_leads{{{labels}}}": leads,
+            f'engine_system_findings{{{labels},kind="data_lost"}}': lost,
+        }
+
+    def case(series, *firing):
+        """`firing` has the name and job of each alert, at the end of three days."""
+        samples = [{"labels": f'{{alertname="{name}",job="{job}"}}'.replace(',job=""', ""), "value": 1} for name, job in firing]
+        check = {"expr": 'count by (alertname, job) (ALERTS{alertstate="firing"})', "eval_time": "3d", "exp_samples": samples}
+        inputs = [{"series": name, "values": values} for name, values in {'up{job="node"}': "1x200", **series}.items()]
+        return {"interval": "30m", "input_series": inputs, "promql_expr_test": [check]}
+
+    cases = [
+        case(system("a") | system("b", version="2")),
+        case(system("a") | system("b", leads="0x200"), ("DaosNobodyLeads", "b")),
+        case(system("a") | system("b", leads="1 1", release="1 1"), ("DaosNobodyLeads", "b")),
+        case(system("b", leads="1 1", release="1 1"), ("DaosNobodyLeads", "b")),
+        case(system("a") | system("b", leads="1 0x100 1x100")),
+        case(system("a", lost="1x200") | system("b"), ("DaosDataLost", "a")),
+        case({}, ("DaosNobodyLeads", "")),
+    ]
+    tests = {"rule_files": [str(REPOSITORY / "engine/package/alerts.yml")], "evaluation_interval": "30m", "tests": cases}
+    (folder / "tests.yml").write_text(json.dumps(tests))
+    subprocess.run([promtool, "test", "rules", folder / "tests.yml"], check=True)
 
 
 def test_a_full_pool_shows_beside_an_empty_one(engine):
