@@ -35,9 +35,9 @@ class ComputeNode:
         places = {"HOME": self.folder, "DAOS_AGENT_FILE": self.agent_file, "DAOS_AGENT_SOCKET": self.socket}
         return {"PATH": f"{self.folder}:/usr/sbin:/usr/bin:/sbin:/bin", **{name: str(path) for name, path in places.items()}}
 
-    def start_agent(self, *options: str) -> None:
+    def start_agent(self, *options: str, within: Sequence[str] = ()) -> None:
         self.agent = subprocess.Popen(
-            ["daos", "agent", "--node-key", self.key, *options], env=self.environment, stdin=subprocess.DEVNULL
+            [*within, "daos", "agent", "--node-key", self.key, *options], env=self.environment, stdin=subprocess.DEVNULL
         )
         wait_until("the agent answers", self._answers)
 

@@ -81,6 +81,16 @@ def test_a_user_needs_no_key_and_has_the_groups_of_its_process(system):
         assert "chmod 600" in node.refused(ALICE, *read)
 
 
+def test_an_agent_in_a_container_serves_users_outside(system):
+    """For a caller in another PID namespace the kernel reports the process ID 0."""
+    node = ComputeNode(system, "contained")
+    try:
+        node.start_agent(within=["unshare", "--pid", "--kill-child"])
+        assert "tank" in node.run(ALICE, "daos", "pool", "list").stdout
+    finally:
+        node.kill_agent()
+
+
 def test_the_engine_enforces_the_limits_of_a_node(lone):
     assert "--days" in lone.refused("dmg", "node", "add", "forever")
     node = ComputeNode(lone, "rogue", "--days", 1, "--uids", "41000-42000", "--gids", "1-42000")

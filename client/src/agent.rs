@@ -56,13 +56,10 @@ pub fn answer(
 
 fn vouch(caller: &UnixStream, node: &NodeKey, lifetime: Duration) -> Result<UserKey, String> {
     let unknown = |error: io::Error| format!("the kernel does not say who asks: {error}");
-    let peer = sockopt::socket_peercred(caller).map_err(|error| unknown(error.into()))?;
-    let ((uid, gid), groups) = match node.claim().root_as.filter(|_| peer.uid.is_root()) {
+    let peer = daos_xstream_local::peer_credentials(caller).map_err(|error| unknown(error.into()))?;
+    let ((uid, gid), groups) = match node.claim().root_as.filter(|_| peer.uid == 0) {
         Some(account) => (account, Vec::new()),
-        None => (
-            (peer.uid.as_raw(), peer.gid.as_raw()),
-            daos_xstream_local::peer_groups(caller).map_err(unknown)?,
-        ),
+        None => ((peer.uid, peer.gid), daos_xstream_local::peer_groups(caller).map_err(unknown)?),
     };
     // As on an engine's machine, a caller with too many groups keeps the primary one.
     let groups = Groups::besides(gid, groups).unwrap_or_default();

@@ -230,8 +230,8 @@ pub(crate) fn listen_to_doorbells(socket: impl AsFd) -> Heard {
     Heard::Doorbells(AT_ONCE)
 }
 
-/// Who made the connection, in the kernel's words. A process outside of our PID namespace has the number 0.
-pub(crate) fn peer_credentials(socket: impl AsFd) -> Result<Credentials, Errno> {
+/// Who made the connection, in the kernel's words. A process outside of our PID namespace has the number `u32::MAX`.
+pub fn peer_credentials(socket: impl AsFd) -> Result<Credentials, Errno> {
     // Not through rustix: its type holds a process ID that cannot be 0.
     let mut credentials = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut length = size_of::<libc::ucred>() as libc::socklen_t;

@@ -44,6 +44,7 @@ mod words_tests;
 pub use counters::LocalCounters;
 pub use fabric::{Exposed, LocalFabric};
 pub use groups::peer_groups;
+pub use handshake::peer_credentials;
 pub use options::LocalOptions;
 pub use server::LocalServer;
 pub use threads::spawn_without_signals;
