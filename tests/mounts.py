@@ -12,9 +12,8 @@ from cluster import TIMEOUT_SECONDS, Engine, detach_everywhere, wait_until
 
 
 def server_of(keeper: int) -> int:
-    """The process that does the work of a `dfuse`. Up to release 0.3.0 that is the one that was started."""
-    children = Path(f"/proc/{keeper}/task/{keeper}/children").read_text().split()
-    return int(children[0]) if children else keeper
+    """The process that does the work of a `dfuse`."""
+    return int(Path(f"/proc/{keeper}/task/{keeper}/children").read_text().split()[0])
 
 
 class Home:

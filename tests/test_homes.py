@@ -55,6 +55,17 @@ def test_the_home_of_an_account_must_be_its_own_or_roots(home):
         assert done.returncode == 0 and "admits others" not in done.stderr, done.stderr
 
 
+def test_dfuse_checks_a_folder_in_home_by_default(home):
+    """So does a line of /etc/fstab. A folder further down may have any name."""
+    give(home, MALLORY)
+    script = f"""umount --all --lazy --no-canonicalize --types fuse.dfuse || true
+        mount -t tmpfs none /home; mkdir -p "$0"; dfuse tank/{home.label} "$0" "$@"; umount "$0"
+        """
+    for words, status in [(["/home/daemon"], 1), (["/home/daemon", "-o", "nohome"], 0), (["/home/mallory/daemon"], 0)]:
+        done = home.engine.run("unshare", "--mount", "sh", "-ec", script, *words, check=False)
+        assert (done.returncode, "is the home of user" in done.stderr) == (status, bool(status)), done.stderr
+
+
 def test_a_project_of_root_is_no_home(home):
     """Each of its writers can give it the name of an account."""
     give(home, 0)

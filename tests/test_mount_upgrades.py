@@ -28,8 +28,9 @@ USER = 41007
 
 def attempt(system, *places, **options):
     done = system.run("dfuse", "--upgrade", "-j", *places, check=False, **options)
-    response = json.loads(done.stdout)["response"]
-    assert done.returncode == (1 if response["failed"] else 0)
+    answer = json.loads(done.stdout)
+    response = answer["response"]
+    assert (done.returncode, answer["status"], bool(answer["error"])) == ((1, 5, True) if response["failed"] else (0, 0, False))
     return response["mounts"]
 
 
@@ -334,6 +335,47 @@ def test_a_mount_keeps_its_container_its_moment_and_its_relative_paths(home):
     engine.run("daos", "container", "set-prop", "tank", home.label, "--properties", f"label:{home.label}x")
     assert [row["result"] for row in attempt(engine, writer, *points)] == ["upgraded"] * 3
     assert [(point / "file").read_text() for point in [writer, *points]] == ["later", "then", "then"]
+
+
+@only_write_back
+def test_the_paths_of_its_command_line_may_have_gone(home, folder):
+    environment = {name: value for name, value in home.engine.environment.items() if name != "DAOS_DIR"}
+    home.output(folder, f"mkdir job mount; cp {home.engine.folder}/daos.json .")
+    Program(home, folder)
+    command = ("../dfuse", "--agent-file", "../daos.json", f"tank/{home.label}", "../mount")
+    home.engine.run(*command, cwd=folder / "job", env=environment)
+    try:
+        for change in ["rmdir job", 'sed -i \'s/"system": *"/&other/; s/daos.sock/none/\' daos.json', "rm daos.json"]:
+            home.output(folder, change)
+            [row] = attempt(home.engine, folder / "mount")
+            assert row["result"] == "upgraded", row
+            home.output(folder, "echo text >mount/file")
+    finally:
+        home.engine.run("umount", "--lazy", folder / "mount")
+
+
+@only_write_back
+def test_a_program_on_its_own_mount_is_refused(home, folder):
+    program = Program(home, folder)
+    root = home.mount(program=program.path)
+    home.output(folder, f"touch {root}/dfuse; ln -sf {root}/dfuse dfuse")
+    assert "lies on this mount" in refusal(home, root)
+
+
+@only_write_back
+def test_keeper_and_command_may_be_in_different_pid_namespaces(home, folder):
+    root = home.mount()
+    assert "upgraded" in home.engine.run("unshare", "--pid", "--fork", "dfuse", "--upgrade", root).stdout
+    (inner := folder / "inner").mkdir()
+    command = ["unshare", "--pid", "--kill-child", "dfuse", "--foreground", f"tank/{home.label}", inner]
+    with subprocess.Popen(command, env=home.engine.environment) as container:
+        try:
+            wait_until("it serves", lambda: os.path.ismount(inner))
+            wait_until("it has a keeper", lambda: attempt(home.engine, inner)[0]["result"] != "left_alone")
+            assert state(inner)["handovers"] == 1
+        finally:
+            home.engine.run("umount", "--lazy", inner)
+            container.kill()
 
 
 @only_write_back

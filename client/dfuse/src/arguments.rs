@@ -13,7 +13,7 @@ use daos_program::{durations::seconds_within, output::Failure, system::SystemArg
     version,
     override_usage = "dfuse [OPTIONS] POOL/CONTAINER MOUNTPOINT\n       dfuse --upgrade <MOUNTPOINT...|--all>",
     after_help = "Try: dfuse tank/home ~/daos\n     dfuse --upgrade ~/daos\n     fusermount3 -u ~/daos\n\n\
-                  In /etc/fstab: tank/home /srv/home fuse.dfuse _netdev,multi-user,write-back,dir=/var/lib/daos 0 0\n\
+                  In /etc/fstab: tank/home /srv/home fuse.dfuse _netdev,multi-user,dir=/var/lib/daos 0 0\n\
                   DAOS's own form works too: dfuse MOUNTPOINT POOL CONTAINER"
 )]
 pub struct Dfuse {
@@ -32,6 +32,9 @@ pub struct Dfuse {
     /// This process is the child of a keeper.
     #[arg(long, hide = true)]
     pub serve: bool,
+    /// Root has made the mount for this user, and standard input is its descriptor of `/dev/fuse`. For Slurm's prolog.
+    #[arg(long, hide = true)]
+    pub premounted: bool,
     /// Show the files as a snapshot has them. They cannot be changed.
     #[arg(long, value_name = "NAME", visible_alias = "snap", conflicts_with_all = ["epoch", "at"])]
     snapshot: Option<String>,
@@ -48,6 +51,7 @@ pub struct Dfuse {
     #[arg(long)]
     multi_user: bool,
     /// Mount a home. If the folder has the name of an account, that account must own the container, or root with no other writer.
+    /// This is the default for the folders in /home, unless `-o nohome` is given.
     #[arg(long)]
     home: bool,
     /// Answer writes and other changes before they are on media, as a local file system does. Much faster, but a crash of this
@@ -128,8 +132,8 @@ pub struct Mount {
     pub moment: Option<Moment>,
     pub is_read_only: bool,
     pub is_for_all: bool,
-    /// The container must belong to the account that has the mount point as its home.
-    pub is_home: bool,
+    /// Whether the container must belong to the account that has the mount point as its home. `None`: if that is in `/home`.
+    pub is_home: Option<bool>,
     /// Those accounts, once they are looked up.
     pub residents: Vec<u32>,
     pub writes_back: bool,
@@ -185,7 +189,7 @@ impl Dfuse {
                 .or_else(|| self.at.clone().map(Moment::Time)),
             is_read_only: self.read_only,
             is_for_all: self.multi_user,
-            is_home: self.home,
+            is_home: self.home.then_some(true),
             residents: Vec::new(),
             writes_back: self.write_back,
             names_mode: self.write_back,
@@ -253,8 +257,8 @@ impl Mount {
                 "ro" | "read-only" => self.is_read_only = true,
                 "multi-user" | "allow_other" => self.is_for_all = true,
                 "write-back" => (self.writes_back, self.names_mode) = (true, true),
-                "home" => self.is_home = true,
-                "nohome" => self.is_home = false,
+                "home" => self.is_home = Some(true),
+                "nohome" => self.is_home = Some(false),
                 "remount" => self.is_remount = true,
                 "relatime" => self.access_times = AccessTimes::Relative,
                 "strictatime" => self.access_times = AccessTimes::Always,

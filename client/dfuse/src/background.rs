@@ -26,12 +26,12 @@ fn failed(error: io::Error) -> Failure {
     Failure::new(error.raw_os_error().unwrap_or(5), format!("cannot go to the background: {error}"))
 }
 
-/// Starts the program that stays, and waits until it has mounted.
-pub fn start() -> Result<ExitCode, Failure> {
+/// Starts the program that stays, and waits until it has mounted. With `is_premounted` it inherits standard input.
+pub fn start(is_premounted: bool) -> Result<ExitCode, Failure> {
     let mut child = Command::new(program::own_path().map_err(failed)?)
         .args(env::args_os().skip(1))
         .env(MARK, "1")
-        .stdin(Stdio::null())
+        .stdin(if is_premounted { Stdio::inherit() } else { Stdio::null() })
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()

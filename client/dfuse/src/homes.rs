@@ -5,7 +5,7 @@
 //! * The owner is read through the handle that the mount goes on to use, also after an eviction. No label can move in between.
 //! * Owner and stranger come in one answer. A giver who takes the container back ends its mark.
 
-use std::fs;
+use std::{fs, path::PathBuf};
 
 use daos::{Container, DaosError, writers::others_can_write};
 use daos_program::{accounts::residents_of, output::Failure};
@@ -14,12 +14,14 @@ use crate::{arguments::Mount, errors::EPERM};
 
 /// The users whose home the mount point is. It looks at the folder, so it must be called before the mount is there.
 pub fn residents(mount: &Mount) -> Result<Vec<u32>, Failure> {
-    if !mount.is_home {
-        return Ok(Vec::new());
-    }
     // The name as it was typed counts too, if that is a symbolic link.
     let mut folders = vec![std::path::absolute(&mount.mountpoint)?, fs::canonicalize(&mount.mountpoint)?];
     folders.dedup();
+    let homes = [PathBuf::from("/home"), fs::canonicalize("/home").unwrap_or_default()];
+    let is_in_homes = |folder: &PathBuf| homes.iter().any(|top| folder.parent() == Some(top));
+    if !mount.is_home.unwrap_or_else(|| folders.iter().any(is_in_homes)) {
+        return Ok(Vec::new());
+    }
     Ok(folders.iter().flat_map(|folder| residents_of(folder)).collect())
 }
 

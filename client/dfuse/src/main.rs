@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod access_times;
+mod addresses;
 mod answers;
 mod arguments;
 mod attributes;
@@ -21,6 +22,7 @@ mod callers;
 mod calls;
 mod census;
 mod data;
+mod ending;
 mod errors;
 mod exports;
 mod files;
@@ -75,8 +77,8 @@ fn main() -> ExitCode {
     let outcome = arguments.mount().and_then(|mount| match arguments.foreground || background::is_inside() {
         _ if mount.is_remount => remount::remount(&mount),
         _ if arguments.serve => run::run(&arguments, &mount),
-        true => keeper::keep(),
-        false => background::start(),
+        true => keeper::keep(arguments.premounted),
+        false => background::start(arguments.premounted),
     });
     match outcome {
         Ok(code) => code,

@@ -6,7 +6,7 @@ use std::{
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     process,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         mpsc::{Receiver, channel},
     },
     task::Poll,
@@ -20,7 +20,11 @@ use rustix::{
 };
 use signal_hook::iterator::Signals;
 
-use crate::keeper::link::{Heard, Link, Order, Report};
+use crate::{
+    ending::{SignalCount, Urgency},
+    fuse,
+    keeper::link::{Heard, Link, Order, Report},
+};
 
 /// The release of this program.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -29,6 +33,26 @@ pub struct Orders {
     link: Arc<Link>,
     received: Receiver<(Order, Vec<OwnedFd>)>,
     waker: Arc<AtomicWaker>,
+    end: Arc<End>,
+}
+
+/// What the signals to keeper and server ask for. It bypasses the queue, so no step of a handover sees it.
+#[derive(Default)]
+struct End {
+    urgency: Mutex<Urgency>,
+    waker: AtomicWaker,
+}
+
+impl End {
+    fn urgency(&self) -> MutexGuard<'_, Urgency> {
+        self.urgency.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn raise(&self, to: Urgency) {
+        let mut urgency = self.urgency();
+        *urgency = to.max(*urgency);
+        self.waker.wake();
+    }
 }
 
 impl Orders {
@@ -37,17 +61,20 @@ impl Orders {
         if socket_type(io::stdin()) != Ok(SocketType::SEQPACKET) {
             return Err(io::Error::other("only dfuse itself gives the flag --serve"));
         }
-        // That also ends a process that is stopped. The thread notices a keeper that has gone before.
-        set_parent_process_death_signal(Some(Signal::KILL))?;
+        // The thread notices the keeper's end, and exits at a safe moment. For that a stopped process must run again.
+        set_parent_process_death_signal(Some(Signal::CONT))?;
         rustix::thread::set_name(c"dfuse-server")?;
         let link = Arc::new(Link(io::stdin().as_fd().try_clone_to_owned()?));
         let ((sender, received), waker) = (channel(), Arc::new(AtomicWaker::new()));
-        let orders = Self { link: link.clone(), received, waker: waker.clone() };
+        let end = Arc::new(End::default());
+        let orders = Self { link: link.clone(), received, waker: waker.clone(), end: end.clone() };
         thread::Builder::new().name("orders".to_owned()).spawn(move || {
             loop {
                 match link.receive() {
+                    Ok(Heard::Message(Order::Unmounting, _)) => end.raise(Urgency::Unmount),
+                    Ok(Heard::Message(Order::Quit, _)) => end.raise(Urgency::Quit),
                     Ok(Heard::Message(order, descriptors)) => drop(sender.send((order, descriptors))),
-                    Ok(Heard::End) => process::exit(1),
+                    Ok(Heard::End) => fuse::exit_between_invalidations(1),
                     Ok(Heard::Unknown) | Err(_) => {}
                 }
                 waker.wake();
@@ -78,14 +105,26 @@ impl Orders {
         self.link.send(report, descriptors)
     }
 
-    /// Has the keeper unmount at the first signal, and exits at the second. Each process counts its own: a unit signals all of them.
+    /// Returns when signals have asked for so much.
+    pub async fn urgency_reaches(&self, urgency: Urgency) {
+        poll_fn(|context| {
+            self.end.waker.register(context.waker());
+            if *self.end.urgency() >= urgency { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Counts the signals of this process, and has the keeper unmount.
     pub fn pass_on(&self, mut signals: Signals) -> io::Result<()> {
-        let link = self.link.clone();
+        let (link, end, mut count) = (self.link.clone(), self.end.clone(), SignalCount::default());
         let pass_on = move || {
-            signals.forever().next();
-            let _ = link.send(&Report::Signalled, &[]);
-            signals.forever().next();
-            process::exit(1)
+            for signal in signals.forever() {
+                let _ = link.send(&Report::Signalled, &[]);
+                match count.add(signal) {
+                    Urgency::Kill => process::exit(1),
+                    urgency => end.raise(urgency),
+                }
+            }
         };
         thread::Builder::new().name("signals".to_owned()).spawn(pass_on).map(drop)
     }

@@ -2,8 +2,11 @@
 
 use std::{
     env, fs, io,
-    os::unix::fs::MetadataExt,
-    path::Path,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::MetadataExt,
+    },
+    path::{self, Path},
     process::ExitCode,
     rc::Rc,
     thread,
@@ -16,13 +19,15 @@ use daos_xstream::{Class, Clock, Either, Env, Spawn, join_all, race, spawn_joine
 use signal_hook::iterator::Signals;
 
 use crate::{
+    addresses,
     arguments::{Dfuse, Mount},
-    background, files,
+    background,
+    ending::{self, END_SIGNALS, FAREWELL},
+    files,
     fuse::{self, Device, Features, Invalidator, abi::feature, mounting},
     handover::{giving, taking},
     homes,
     keeper::{
-        END_SIGNALS,
         link::{Order, Report},
         program::as_typed,
     },
@@ -40,8 +45,6 @@ use crate::{
 const HELLO_EVERY: Duration = Duration::from_secs(10);
 /// How long one attempt at that may take.
 const HELLO_MAX: Duration = Duration::from_secs(5);
-/// How long a mount that has ended tries to say so to the engines.
-const FAREWELL: Duration = Duration::from_secs(10);
 /// How often an engine is looked for that does not run yet.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How often, and after what pause, the lock of the mount point is tried.
@@ -53,15 +56,17 @@ const OLD_KERNEL: &str = "DFUSE_OLD_KERNEL";
 /// Mounts or takes a mount over, serves until the mount ends, and cleans up.
 pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     let orders = Rc::new(Orders::attach()?);
-    let kernel = match orders.wait().0 {
-        Order::Prepare => match succeed(arguments, mount, &orders) {
+    let (order, descriptors) = orders.wait();
+    let descriptor = descriptors.into_iter().next();
+    let kernel = match order {
+        Order::Prepare => match succeed(arguments, mount, &orders, descriptor) {
             Ok(kernel) => kernel,
             Err(Failure { message, .. }) => {
                 orders.report(&Report::Failed { reason: message })?;
                 return Ok(ExitCode::FAILURE);
             }
         },
-        _ => begin(arguments, mount, &orders)?,
+        _ => begin(arguments, mount, &orders, descriptor)?,
     };
     let (client, scheduler) = (kernel.tree.client.clone(), kernel.tree.env.scheduler());
     scheduler.spawn(
@@ -70,6 +75,7 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
         keep_buffers(kernel.relay.clone(), client.env().clone()),
     );
     scheduler.spawn(Class::Foreground, "hello", say_hello(kernel.clone()));
+    scheduler.spawn(Class::Foreground, "signals", ending::obey_signals(kernel.tree.clone(), orders.clone()));
     let ended = loop {
         match client.block_on(race(kernel.unmounted(), orders.next())) {
             Either::First(ended) => break ended,
@@ -85,17 +91,36 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The beginning of the first server.
-fn begin(arguments: &Dfuse, mount: &Mount, orders: &Orders) -> Result<Rc<Kernel>, Failure> {
-    unless_mounted(&mount.mountpoint)?;
-    let mount = &Mount { residents: homes::residents(mount)?, ..mount.clone() };
-    let (place, client) = (fs::canonicalize(&mount.mountpoint)?, connect(arguments, mount)?);
+/// The beginning of the first server. `premounted` is the device of a mount that root has made for it.
+fn begin(
+    arguments: &Dfuse,
+    mount: &Mount,
+    orders: &Orders,
+    premounted: Option<OwnedFd>,
+) -> Result<Rc<Kernel>, Failure> {
+    let (place, residents) = match premounted {
+        // A look into that mount would wait for this process.
+        Some(_) => (path::absolute(&mount.mountpoint)?, Vec::new()),
+        None => {
+            unless_mounted(&mount.mountpoint)?;
+            (fs::canonicalize(&mount.mountpoint)?, homes::residents(mount)?)
+        }
+    };
+    let mount = &Mount { residents, ..mount.clone() };
+    let (system, client) = connect(arguments, mount, None)?;
+    let addresses = addresses::save(&system)?;
     let session = client.block_on(Session::open(&client, mount))?;
     if mount.is_for_all {
         client.block_on(trust::warn_of_others(&session.container, mount));
     }
     let signals = Signals::new(END_SIGNALS)?;
-    let (device, features, invalidator) = match attach_alone(mount, &place) {
+    let attached = match premounted {
+        Some(descriptor) => {
+            greet(descriptor, wishes(mount).1, &place).map_err(|error| cannot_mount(mount, &error))
+        }
+        None => attach_alone(mount, &place),
+    };
+    let (device, features, invalidator) = match attached {
         Ok(attached) => attached,
         Err(failure) => {
             let _ = client.block_on(session.close());
@@ -109,15 +134,21 @@ fn begin(arguments: &Dfuse, mount: &Mount, orders: &Orders) -> Result<Rc<Kernel>
     if background::is_inside() {
         background::detach()?;
     }
-    orders.report(&Report::Mounted { place: place.into(), device, release })?;
+    orders.report_with(&Report::Mounted { place: place.into(), device, release }, &[addresses.as_fd()])?;
     Ok(kernel)
 }
 
-/// The beginning of a later one.
-fn succeed(arguments: &Dfuse, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Kernel>, Failure> {
+/// The beginning of a later server. `saved` has the [`addresses`] that the first one has read.
+fn succeed(
+    arguments: &Dfuse,
+    mount: &Mount,
+    orders: &Rc<Orders>,
+    saved: Option<OwnedFd>,
+) -> Result<Rc<Kernel>, Failure> {
     orders.pass_on(Signals::new(END_SIGNALS)?)?;
+    let earlier = saved.and_then(|file| addresses::load(file).ok());
     // It does not wait for an engine that may come later.
-    let client = connect(arguments, &Mount { is_from_table: false, ..mount.clone() })?;
+    let (_, client) = connect(arguments, &Mount { is_from_table: false, ..mount.clone() }, earlier.as_ref())?;
     taking::take(&client, mount, orders)
 }
 
@@ -153,7 +184,8 @@ fn unless_mounted(place: &Path) -> Result<(), Failure> {
     }
 }
 
-fn connect(arguments: &Dfuse, mount: &Mount) -> Result<Client, Failure> {
+/// The path of the command line may have newer addresses than `earlier`. It may also have gone, or lead to another system.
+fn connect(arguments: &Dfuse, mount: &Mount, earlier: Option<&System>) -> Result<(System, Client), Failure> {
     let named = arguments.system.dir.as_deref().or(arguments.system.agent_file.as_deref());
     let named = mount.directory.as_deref().or(named).map(as_typed);
     daos::set_warning_handler(|text| warn(&format!("dfuse: {text}")));
@@ -162,17 +194,25 @@ fn connect(arguments: &Dfuse, mount: &Mount) -> Result<Client, Failure> {
     let begun = Instant::now();
     let may_come = mount.is_from_table && mount.directory.as_ref().is_none_or(|folder| folder.is_dir());
     loop {
-        let found = System::find(named.as_deref());
-        match found.and_then(|system| Client::connect_with(&system, FabricChoice::Nearest, config.clone())) {
+        let found = match (System::find(named.as_deref()), earlier) {
+            (Ok(found), Some(earlier)) if found.system == earlier.system => Ok(found),
+            (_, Some(earlier)) => Ok(earlier.clone()),
+            (found, None) => found,
+        };
+        let connect = |system| {
+            Client::connect_with(&system, FabricChoice::Nearest, config.clone())
+                .map(|client| (system, client))
+        };
+        match found.and_then(connect) {
             // When the machine starts, the engine may come later.
             Err(_) if may_come && begun.elapsed() < mount.timeout => {
                 #[allow(clippy::disallowed_methods, reason = "nothing else happens here yet")]
                 thread::sleep(LOOK_EVERY);
             }
-            client => {
-                let client = client?;
+            connected => {
+                let (system, client) = connected?;
                 client.use_data_threads(mount.data_threads.map_or_else(DataThreads::from_environment, Ok)?);
-                return Ok(client);
+                return Ok((system, client));
             }
         }
     }
@@ -190,14 +230,26 @@ fn attach_alone(mount: &Mount, place: &Path) -> Result<(Device, Features, Invali
         thread::sleep(LOCK_PAUSE);
     }
     unless_mounted(&mount.mountpoint)?;
-    attach(mount, place).map_err(|error| {
-        let message = format!("cannot mount at {}: {error}", mount.mountpoint.display());
-        Failure::new(error.raw_os_error().unwrap_or(5), message)
-    })
+    attach(mount, place).map_err(|error| cannot_mount(mount, &error))
+}
+
+fn cannot_mount(mount: &Mount, error: &io::Error) -> Failure {
+    let message = format!("cannot mount at {}: {error}", mount.mountpoint.display());
+    Failure::new(error.raw_os_error().unwrap_or(5), message)
 }
 
 /// Mounts, and agrees with the kernel on features.
 fn attach(mount: &Mount, place: &Path) -> io::Result<(Device, Features, Invalidator)> {
+    let (words, wanted) = wishes(mount);
+    let descriptor =
+        mounting::mount(place, &mounting::Options { source: &mount.name(), subtype: "dfuse", words })?;
+    let device = mounting::device_at(place);
+    greet(descriptor, wanted, place)
+        .inspect_err(|_| drop(device.and_then(|device| mounting::unmount(&device))))
+}
+
+/// The kernel's options for a mount, and the features to ask for.
+fn wishes(mount: &Mount) -> (Vec<&str>, u64) {
     let mut words: Vec<&str> = mount.options.iter().map(String::as_str).collect();
     let mut wanted = feature::ASYNC_READ
         | feature::ASYNC_DIO
@@ -224,15 +276,15 @@ fn attach(mount: &Mount, place: &Path) -> io::Result<(Device, Features, Invalida
         words.push("default_permissions");
         wanted |= feature::POSIX_ACL;
     }
-    let descriptor =
-        mounting::mount(place, &mounting::Options { source: &mount.name(), subtype: "dfuse", words })?;
-    let attached = Device::new(descriptor).and_then(|device| {
-        let (features, invalidator) = (fuse::handshake(&device, wanted)?, Invalidator::start(&device)?);
-        // Other users' mounts keep the kernel's default.
-        let _ = mounting::widen_read_ahead(place);
-        Ok((device, features, invalidator))
-    });
-    attached.inspect_err(|_| drop(mounting::unmount(place)))
+    (words, wanted)
+}
+
+fn greet(descriptor: OwnedFd, wanted: u64, place: &Path) -> io::Result<(Device, Features, Invalidator)> {
+    let device = Device::new(descriptor)?;
+    let (features, invalidator) = (fuse::handshake(&device, wanted)?, Invalidator::start(&device)?);
+    // Other users' mounts keep the kernel's default.
+    let _ = mounting::widen_read_ahead(place);
+    Ok((device, features, invalidator))
 }
 
 /// Keeps the memory of large requests and of reading ahead while they go on, because fresh memory costs more than filling it.
@@ -267,25 +319,20 @@ async fn say_hello(kernel: Rc<Kernel>) {
 async fn finish(kernel: Rc<Kernel>, tree: Rc<Tree>) -> Result<(), Failure> {
     let (env, session, settings) = (tree.env.clone(), tree.session(), tree.settings.clone());
     let has_lost_changes = tree.has_lost_changes.get();
-    let ending = spawn_joined(env.scheduler(), Class::Foreground, "end", async move {
+    let work = spawn_joined(env.scheduler(), Class::Foreground, "end", async move {
+        let tree = &kernel.tree;
         kernel.drained().await;
         // The kernel drops the releases that it had not sent. The engines find out by themselves what they cannot be told.
-        join_all(tree.files.all().into_iter().map(|handle| files::close(&tree, handle))).await;
+        join_all(tree.files.all().into_iter().map(|handle| files::close(tree, handle))).await;
         tree.session().top.fs.end().await
     });
     let (clock, name) = (env.clock(), settings.name());
-    let patience = if settings.writes_back { settings.timeout.max(FAREWELL) } else { FAREWELL };
-    let ended = match timeout(clock, clock.now() + patience, ending).await {
-        Ok(Ok(_)) if has_lost_changes => {
+    let ended = match ending::while_storing(&tree, work).await {
+        Some(Ok(_)) if has_lost_changes => {
             Err(Failure::new(5, format!("{name}: changes that were not synced were lost in an eviction")))
         }
-        Ok(Ok(ended)) => ended.map_err(|error| Failure::new(error.errno(), format!("{name}: {error}"))),
-        _ if settings.writes_back => {
-            return Err(Failure::new(
-                5,
-                format!("{name}: no engine answers; changes that were not synced may be lost"),
-            ));
-        }
+        Some(Ok(ended)) => ended.map_err(|error| Failure::new(error.errno(), format!("{name}: {error}"))),
+        _ if settings.writes_back => return Err(Failure::new(5, ending::silence(&tree))),
         // Nothing that was acknowledged depends on it.
         _ => return Ok(()),
     };

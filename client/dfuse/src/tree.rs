@@ -46,6 +46,8 @@ pub struct Tree {
     /// An evicted session had gathered changes, and no sync has reported that yet.
     pub has_lost_changes: Cell<bool>,
     pub parking: Parking,
+    /// A signal has ended write-back for good.
+    is_unbuffered: Cell<bool>,
     /// How many servers the mount has had before this one.
     pub handovers: u64,
     pub client: Client,
@@ -77,6 +79,7 @@ impl Tree {
             root_seen: RefCell::default(),
             has_lost_changes: Cell::new(false),
             parking: Parking::default(),
+            is_unbuffered: Cell::new(false),
             handovers: 0,
             client,
             session: RefCell::new(Rc::new(session)),
@@ -90,6 +93,21 @@ impl Tree {
 
     pub fn session(&self) -> Rc<Session> {
         self.session.borrow().clone()
+    }
+
+    /// Begins to store what is buffered. Each later change is stored before it is answered.
+    pub fn stop_buffering(&self) {
+        if self.settings.writes_back {
+            self.is_unbuffered.set(true);
+            self.session().top.fs.stop_caching();
+        }
+    }
+
+    /// Takes leases again after a handover that has failed.
+    pub fn resume_caching(&self) {
+        if !self.is_unbuffered.get() {
+            self.session().top.fs.resume_caching();
+        }
     }
 
     /// Replaces a session that is lost. Its nodes stay stale, and its open files fail.
@@ -106,6 +124,9 @@ impl Tree {
             },
         )?;
         warn(&format!("dfuse: {name} was evicted, and is open again; programs must open their files again"));
+        if self.is_unbuffered.get() {
+            session.top.fs.stop_caching();
+        }
         self.nodes.set_root(&session.top);
         let lost = self.session.replace(Rc::new(session));
         self.has_lost_changes.update(|before| before || lost.top.fs.has_unsynced());

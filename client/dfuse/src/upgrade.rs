@@ -17,7 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use daos_program::output::{Answer, Failure, finish, table, warn};
+use daos_program::output::{Answer, Failure, finish, finish_partly, table};
+use daos_xstream_local::peer_credentials;
 use rustix::{
     io::Errno,
     net::{self, SocketAddrUnix, SocketFlags, sockopt},
@@ -27,7 +28,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::{
-    fuse::mounting,
+    fuse::{
+        mounting,
+        table::{Mounted, mounts},
+    },
     keeper::link::{self, Heard, Link, Outcome, Request},
 };
 
@@ -39,16 +43,8 @@ const BEGINNING_MAX: Duration = Duration::from_secs(10);
 /// More than the limits of all steps of a handover together.
 const ANSWER_MAX: Duration = Duration::from_secs(150);
 
-const NO_KEEPER: &str = "it is of release 0.3.0 or earlier, has died, or runs in another network namespace";
-
-/// A line of the table of mounts.
-#[derive(Debug, PartialEq, Eq)]
-struct Mounted {
-    device: String,
-    place: String,
-    container: String,
-    user: u32,
-}
+const NO_KEEPER: &str =
+    "its dfuse has died, runs in another network namespace, or is older than release 0.4.0";
 
 #[derive(Serialize)]
 struct Row {
@@ -89,12 +85,12 @@ pub fn upgrade(places: &[String], json: bool) -> ExitCode {
         Verdict::LeftAlone { .. } => !places.is_empty(),
     };
     let failed = rows.iter().filter(has_failed).count();
-    let printed =
-        finish("dfuse", json, Ok(Answer::new(json!({"mounts": rows, "failed": failed}), text_of(&rows))));
-    if failed > 0 && !json {
-        warn(&format!("dfuse: mounts that were not upgraded: {failed} of {}", rows.len()));
+    let answer = Answer::new(json!({"mounts": rows, "failed": failed}), text_of(&rows));
+    if failed == 0 {
+        return finish("dfuse", json, Ok(answer));
     }
-    if failed > 0 { ExitCode::FAILURE } else { printed }
+    let failure = Failure::new(5, format!("mounts that were not upgraded: {failed} of {}", rows.len()));
+    finish_partly("dfuse", json, answer, failure)
 }
 
 fn text_of(rows: &[Row]) -> String {
@@ -117,8 +113,7 @@ fn text_of(rows: &[Row]) -> String {
 
 /// The mounts at these places. Without any, all that the caller may upgrade, root's first.
 fn chosen(places: &[String]) -> Result<Vec<Mounted>, Failure> {
-    let (table, mut devices) = (fs::read("/proc/self/mountinfo")?, BTreeSet::new());
-    let mut mounts = Vec::from_iter(String::from_utf8_lossy(&table).lines().filter_map(Mounted::parse));
+    let (mut mounts, mut devices) = (mounts()?, BTreeSet::new());
     mounts.retain(|mount| devices.insert(mount.device.clone()));
     mounts.sort_by_key(|mount| mount.user);
     let may_upgrade = |mount: &Mounted| geteuid().is_root() || geteuid().as_raw() == mount.user;
@@ -158,7 +153,8 @@ fn upgrade_each(mounts: Vec<Mounted>) -> io::Result<Vec<Row>> {
             if matches!(result, Verdict::Failed { .. }) && begun.elapsed() >= CONNECTING_MAX {
                 slow().insert(mount.user);
             }
-            let row = Row { mountpoint: mount.place, container: mount.container, result };
+            let row =
+                Row { mountpoint: mount.place.display().to_string(), container: mount.container, result };
             rows.lock().unwrap_or_else(PoisonError::into_inner).push(row);
         }
     };
@@ -169,16 +165,6 @@ fn upgrade_each(mounts: Vec<Mounted>) -> io::Result<Vec<Row>> {
 }
 
 impl Mounted {
-    fn parse(line: &str) -> Option<Self> {
-        let (mount, system) = line.split_once(" - ")?;
-        let (mut mount, mut system) = (mount.split(' '), system.split(' '));
-        let (device, place) = (mount.nth(2)?.to_owned(), unescape(mount.nth(1)?));
-        let container = unescape(system.next().filter(|kind| *kind == "fuse.dfuse").and(system.next())?);
-        let user =
-            system.next()?.split(',').find_map(|option| option.strip_prefix("user_id="))?.parse().ok()?;
-        Some(Self { device, place, container, user })
-    }
-
     /// `names` are those of all abstract sockets.
     fn upgrade(&self, names: &BTreeSet<&str>) -> Verdict {
         let reason = match self.ask(names) {
@@ -219,8 +205,8 @@ impl Mounted {
                 let connected = SocketAddrUnix::new_abstract_name(name.as_bytes())
                     .and_then(|name| net::connect(&keeper, &name));
                 is_full |= connected == Err(Errno::AGAIN);
-                let peer = connected.and_then(|()| sockopt::socket_peercred(&keeper));
-                if peer.is_ok_and(|peer| peer.uid.is_root() || peer.uid.as_raw() == self.user) {
+                let peer = connected.and_then(|()| peer_credentials(&keeper));
+                if peer.is_ok_and(|peer| peer.uid == 0 || peer.uid == self.user) {
                     rustix::io::ioctl_fionbio(&keeper, false)?;
                     return Ok(Some(keeper));
                 }
@@ -231,25 +217,5 @@ impl Mounted {
             thread::sleep(Duration::from_millis(1));
         }
         Err(io::ErrorKind::WouldBlock.into())
-    }
-}
-
-/// A field of the table of mounts.
-fn unescape(field: &str) -> String {
-    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    escapes.into_iter().fold(field.to_owned(), |field, (escape, plain)| field.replace(escape, plain))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_mounts_of_dfuse_are_read_from_the_table() {
-        let line =
-            r"7 1 0:52 / /a\040-\040\134040 rw shared:3 - fuse.dfuse tank/home rw,user_id=12,group_id=3";
-        let (device, place, container) = ("0:52".to_owned(), r"/a - \040".to_owned(), "tank/home".to_owned());
-        assert_eq!(Mounted::parse(line), Some(Mounted { device, place, container, user: 12 }));
-        assert_eq!(Mounted::parse(&line.replace("fuse.dfuse", "fuse.sshfs")), None);
     }
 }

@@ -224,6 +224,20 @@ pub fn finish(program: &str, json: bool, outcome: Result<Answer, Failure>) -> Ex
     ExitCode::FAILURE
 }
 
+/// Prints both the answer and the failure of a command that has done only a part of its work. The exit code is 1.
+pub fn finish_partly(program: &str, json: bool, answer: Answer, failure: Failure) -> ExitCode {
+    let Failure { status, message, .. } = &failure;
+    if json {
+        let envelope = serde_json::json!({ "response": answer.response, "error": message, "status": status });
+        if print(escape_json(&format!("{envelope:#}\n")).as_bytes()).is_ok() {
+            return ExitCode::FAILURE;
+        }
+    } else {
+        finish(program, false, Ok(answer));
+    }
+    finish(program, false, Err(failure))
+}
+
 /// Puts each name on a line of its own.
 pub fn lines(names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
     names.into_iter().map(|name| escape_bytes(name.as_ref())).collect::<Vec<_>>().join("\n")

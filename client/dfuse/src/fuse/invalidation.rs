@@ -2,14 +2,18 @@
 //!
 //! The kernel waits for locked pages meanwhile, and those wait for answers of the mount. So a thread of its own sends these messages.
 //! Attributes have another thread: a write waits for them while it holds the lock of a page.
+//!
+//! No signal ends that wait, and the waiting thread keeps the device open. So a process that exits during it stays for ever, and its
+//! mount hangs, unless the connection is [aborted](super::Control::abort).
 
 use std::{
     future::poll_fn,
     io,
     ops::Range,
     os::fd::AsFd,
+    process,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
         mpsc::{Sender, channel},
     },
@@ -25,6 +29,15 @@ use super::{
     abi::{InvalInode, NOTIFY_INVAL_INODE},
     device::send,
 };
+
+/// Locked while the kernel drops pages.
+static DROPPING_PAGES: Mutex<()> = Mutex::new(());
+
+/// Exits when no thread waits for a page. Another thread must answer the kernel meanwhile.
+pub fn exit_between_invalidations(code: i32) -> ! {
+    let _no_more = DROPPING_PAGES.lock();
+    process::exit(code)
+}
 
 /// The way to those threads, which end with it.
 #[derive(Clone)]
@@ -80,8 +93,10 @@ impl Queue {
         let queue = Self { jobs: sender, unfinished: unfinished.clone() };
         thread::Builder::new().name("invalidation".to_owned()).spawn(move || {
             for job in jobs {
+                let dropping = (job.message.offset >= 0).then(|| DROPPING_PAGES.lock());
                 // An error means that the kernel has forgotten the node or the mount, and its cache with it.
                 let _ = send(device.as_fd(), 0, NOTIFY_INVAL_INODE, job.message.as_bytes());
+                drop(dropping);
                 unfinished.fetch_sub(1, Ordering::Release);
                 job.is_done.store(true, Ordering::Release);
                 job.waker.wake();

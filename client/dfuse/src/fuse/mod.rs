@@ -4,11 +4,14 @@
 //! its own event loop, so a request that is answered from memory costs one read and one write.
 
 pub mod abi;
+mod control;
 mod device;
 mod handshake;
 mod invalidation;
 pub mod mounting;
+pub mod table;
 
+pub use control::Control;
 pub use device::{Arguments, Device, Malformed, Received, Request};
 pub use handshake::{Features, handshake};
-pub use invalidation::Invalidator;
+pub use invalidation::{Invalidator, exit_between_invalidations};

@@ -6,7 +6,7 @@ use std::{
     io::{self, IoSliceMut},
     mem::MaybeUninit,
     os::{
-        fd::{AsRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, OwnedFd},
         unix::net::UnixStream,
     },
     path::Path,
@@ -14,14 +14,14 @@ use std::{
 };
 
 use rustix::{
-    fs::{AtFlags, CWD, StatxFlags, statx},
+    fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, open, statx},
     io::Errno,
     mount::{MountFlags, UnmountFlags},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     process::{getgid, getuid},
 };
 
-use super::device::TRANSFER_BYTES_MAX;
+use super::{device::TRANSFER_BYTES_MAX, table};
 
 const HELPER: &str = "fusermount3";
 
@@ -54,13 +54,38 @@ pub fn widen_read_ahead(place: &Path) -> io::Result<()> {
 
 /// `MAJOR:MINOR` of the file system at a place. The mount is not asked, so it need not serve.
 pub fn device_at(place: &Path) -> io::Result<String> {
-    let root = statx(CWD, place, AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT, StatxFlags::empty())?;
+    device_of(CWD, place, AtFlags::NO_AUTOMOUNT)
+}
+
+fn device_of(folder: impl AsFd, path: &Path, flags: AtFlags) -> io::Result<String> {
+    let root = statx(folder, path, AtFlags::STATX_DONT_SYNC | flags, StatxFlags::empty())?;
     Ok(format!("{}:{}", root.stx_dev_major, root.stx_dev_minor))
 }
 
-/// Takes the mount out of the tree. It ends when its last file is closed.
-pub fn unmount(place: &Path) -> io::Result<()> {
-    match rustix::mount::unmount(place, UnmountFlags::DETACH) {
+/// Takes the mount of `device` out of the tree, wherever it is by now, with its bind mounts. It ends when its last file is closed.
+pub fn unmount(device: &str) -> io::Result<()> {
+    let places = || {
+        let own = table::mounts()?.into_iter().filter(|mount| mount.device == device);
+        io::Result::Ok(Vec::from_iter(own.map(|mount| mount.place)))
+    };
+    let mut outcome = Ok(());
+    for place in places()?.iter().rev() {
+        // One unmount can take others along.
+        if let Err(error) = unmount_at(place, device)
+            && places()?.contains(place)
+        {
+            outcome = Err(io::Error::new(error.kind(), format!("{}: {error}", place.display())));
+        }
+    }
+    outcome
+}
+
+fn unmount_at(place: &Path, device: &str) -> io::Result<()> {
+    let top = open(place, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    if device_of(&top, Path::new(""), AtFlags::EMPTY_PATH)? != device {
+        return Err(io::Error::other("another mount covers it; unmount both with umount"));
+    }
+    match rustix::mount::unmount(format!("/proc/self/fd/{}", top.as_raw_fd()), UnmountFlags::DETACH) {
         Err(Errno::PERM) => run_helper(Command::new(HELPER).args(["-u", "-z", "--"]).arg(place)),
         unmounted => Ok(unmounted?),
     }

@@ -52,7 +52,7 @@ pub fn give(kernel: &Rc<Kernel>, orders: &Orders, attempt: u64, versions: &[u32]
     if let Err(reason) = outcome {
         let _ = orders.report(&Report::NotPaused { attempt, reason });
     }
-    tree.session().top.fs.resume_caching();
+    tree.resume_caching();
     kernel.relay.allow_readers(true);
     kernel.run(tree.parking.end());
 }

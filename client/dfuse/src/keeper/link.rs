@@ -28,9 +28,9 @@ const DESCRIPTORS_MAX: usize = 16;
 /// From a keeper to a server.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Order {
-    /// To the first server.
+    /// To the first server. With the descriptor of `/dev/fuse`, if root has mounted already.
     Mount,
-    /// To a successor: connect to the engines.
+    /// To a successor: connect to the engines. With the descriptors of `Mounted`, or with none.
     Prepare,
     /// To the old server: make an image of one of these versions, and then do nothing until `Resume`.
     Pause { attempt: u64, versions: Vec<u32> },
@@ -40,12 +40,16 @@ pub enum Order {
     Go,
     /// To the old server: the handover has failed.
     Resume,
+    /// To any server: the keeper has got a signal, and unmounts.
+    Unmounting,
+    /// To any server: store what is buffered, and exit.
+    Quit,
 }
 
 /// From a server to its keeper.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Report {
-    /// `device` is `MAJOR:MINOR`, as the table of mounts has it.
+    /// `device` is `MAJOR:MINOR`, as the table of mounts has it. With descriptors that the keeper holds for all successors.
     Mounted {
         place: OsString,
         device: String,
@@ -187,6 +191,8 @@ mod tests {
             {"Ready":{"release":"a","versions":[1]}} {"Image":{"attempt":1,"paused_ms":2,"patience_ms":3}}
             {"NotPaused":{"attempt":1,"reason":"a"}} {"Failed":{"reason":"a"}} "Restored" "Serving" "Claimed""#,
         );
+        // Later keepers also send these.
+        check::<Order>(r#""Unmounting" "Quit""#);
         check::<Request>(r#""Upgrade""#);
         check::<Outcome>(
             r#""Begun" {"Upgraded":{"from":"a","to":"b","program":"c","pid":1,"paused_ms":2}} {"Failed":{"reason":"a"}}"#,

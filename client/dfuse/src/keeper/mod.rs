@@ -5,36 +5,43 @@
 //! # Invariants
 //!
 //! * The keeper has no client, and never looks into the mount. It is not upgraded, so it stays small.
-//! * It ends as its server does. If it is killed, so is the server.
+//! * It ends as its server does. If it is killed, the server exits.
+//! * It unmounts only its own mount, whatever the path of that has become.
 //! * It obeys only root and its own user.
 #![expect(clippy::disallowed_methods, reason = "the keeper lives in the real world")]
 
 use std::{
-    io::{self, Read},
+    io,
     os::{
         fd::{AsFd, OwnedFd},
         unix::{net::UnixStream, process::ExitStatusExt},
     },
-    path::PathBuf,
-    process::{self, ExitCode, ExitStatus},
-    thread,
+    process::{ExitCode, ExitStatus},
+    thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
 use daos_program::output::Failure;
+use daos_xstream_local::peer_credentials;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
     net::{self, SocketAddrUnix, SocketFlags, sockopt},
-    process::{Pid, Signal, geteuid, getuid, kill_process},
+    process::{Signal, geteuid, getuid},
     rand::{GetRandomFlags, getrandom},
 };
 use signal_hook::{
-    consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM},
+    consts::SIGKILL,
+    iterator::{backend::SignalDelivery, exfiltrator::SignalOnly},
     low_level,
 };
 
-use crate::{background, fuse::mounting, log::warn};
+use crate::{
+    background,
+    ending::{END_SIGNALS, SignalCount, Urgency},
+    fuse::{Control, mounting},
+    log::warn,
+};
 
 pub mod link;
 pub mod program;
@@ -43,8 +50,8 @@ mod succession;
 use link::{Heard, Link, Order, Outcome, Report, Request};
 use program::{Program, Server};
 
-/// The signals that ask for the end of a mount.
-pub const END_SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGHUP];
+/// How often the keeper looks whether its server is dying.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long a caller has to say what it wants.
 const REQUEST_MAX: Duration = Duration::from_secs(1);
 /// Connections that wait for their turn.
@@ -57,27 +64,31 @@ struct Keeper {
     release: String,
     /// How many handovers have begun.
     attempts: u64,
+    /// What the first server has left for its successors.
+    kept: Vec<OwnedFd>,
     watch: Watch,
 }
 
 enum Phase {
     /// The first server has not mounted yet.
-    Mounting(Pid),
-    Mounted(PathBuf),
+    Mounting,
+    Mounted,
     Unmounting,
-    /// The place may have another mount by now.
+    /// Another mount may have the device number by now.
     Unmounted,
 }
 
-/// What the keeper attends to, whatever it waits for. The first signal unmounts. The second one ends the process, although files
-/// are open or changes are not stored.
+/// What the keeper attends to, whatever it waits for.
 struct Watch {
     phase: Phase,
-    /// Gets a byte for each signal.
-    signals: UnixStream,
-    was_signalled: bool,
-    /// The keeper or a server has got a signal.
-    is_ending: bool,
+    /// `MAJOR:MINOR` of the mount.
+    device: String,
+    control: Option<Control>,
+    signals: SignalDelivery<UnixStream, SignalOnly>,
+    count: SignalCount,
+    /// What the signals to the keeper or a server ask for.
+    urgency: Urgency,
+    unmounting: Option<JoinHandle<()>>,
 }
 
 enum Event {
@@ -90,21 +101,29 @@ enum Event {
 }
 
 /// Starts the first server, and returns when the last one has ended.
-pub fn keep() -> Result<ExitCode, Failure> {
+pub fn keep(is_premounted: bool) -> Result<ExitCode, Failure> {
     let (signals, sender) = UnixStream::pair()?;
-    for signal in END_SIGNALS {
-        low_level::pipe::register(signal, sender.try_clone()?)?;
-    }
-    let program = Program::own()?;
-    let server = program.start(&Order::Mount).map_err(|error| {
-        Failure::new(
-            error.raw_os_error().unwrap_or(5),
-            format!("cannot run {}: {error}", program.path.display()),
-        )
-    })?;
-    let phase = Phase::Mounting(Pid::from_child(&server.process));
-    let watch = Watch { phase, signals, was_signalled: false, is_ending: false };
-    Ok(exit_as(Keeper { program, server, release: String::new(), attempts: 0, watch }.run()?))
+    let signals = SignalDelivery::with_pipe(signals, sender, SignalOnly, END_SIGNALS)?;
+    let (program, input) = (Program::own()?, io::stdin());
+    let server =
+        program.start(&Order::Mount, is_premounted.then(|| input.as_fd()).as_slice()).map_err(|error| {
+            Failure::new(
+                error.raw_os_error().unwrap_or(5),
+                format!("cannot run {}: {error}", program.path.display()),
+            )
+        })?;
+    let watch = Watch {
+        phase: Phase::Mounting,
+        device: String::new(),
+        control: None,
+        signals,
+        count: SignalCount::default(),
+        urgency: Urgency::None,
+        unmounting: None,
+    };
+    Ok(exit_as(
+        Keeper { program, server, release: String::new(), attempts: 0, kept: Vec::new(), watch }.run()?,
+    ))
 }
 
 fn exit_as(status: ExitStatus) -> ExitCode {
@@ -129,28 +148,42 @@ impl Keeper {
         let mut listener = None;
         loop {
             listener = listener.filter(|_| !matches!(self.watch.phase, Phase::Unmounted));
-            match self.watch.wait(&self.server.link, listener.as_ref(), None) {
-                Event::Said(Report::Mounted { place, device, release }, _) => {
-                    (self.watch.phase, self.release) = (Phase::Mounted(place.into()), release);
+            match self.watch.wait(&self.server, listener.as_ref(), Some(Instant::now() + LOOK_EVERY)) {
+                Event::Said(Report::Mounted { device, release, .. }, kept) => {
+                    (self.watch.phase, self.release, self.kept) = (Phase::Mounted, release, kept);
                     let warning = |error: &_| warn(&format!("dfuse: this mount cannot be upgraded: {error}"));
                     listener = listen(&device).inspect_err(warning).ok();
+                    (self.watch.control, self.watch.device) = (Control::open(&device).ok(), device);
                     if background::is_inside() {
                         // Who has started this may have gone already.
                         let _ = background::mounted();
                     }
                 }
                 Event::Caller => drop(listener.as_ref().map(|listener| self.answer(listener))),
-                Event::Gone => return self.server.process.wait(),
+                Event::Gone => break,
+                Event::Late if self.server.is_dying() => {
+                    self.abort();
+                    break;
+                }
                 // Such as the late answer to a pause that was given up.
                 Event::Said(..) | Event::Late => {}
             }
+        }
+        let status = self.server.process.wait();
+        drop(self.watch.unmounting.map(JoinHandle::join));
+        status
+    }
+
+    /// Frees a dying server whose thread waits for an answer that the server itself owes the kernel.
+    fn abort(&self) {
+        if self.watch.control.as_ref().is_none_or(|control| control.abort().is_err()) {
+            warn("dfuse: the server has died; if the mount hangs, root must run umount --force on it");
         }
     }
 
     fn answer(&mut self, listener: &OwnedFd) -> io::Result<()> {
         let caller = Link(net::accept_with(listener, SocketFlags::CLOEXEC)?);
-        let user = sockopt::socket_peercred(&caller)?.uid;
-        if !user.is_root() && user != getuid() && user != geteuid() {
+        if ![0, getuid().as_raw(), geteuid().as_raw()].contains(&peer_credentials(&caller)?.uid) {
             return Ok(());
         }
         sockopt::set_socket_timeout(&caller, sockopt::Timeout::Recv, Some(REQUEST_MAX))?;
@@ -167,10 +200,15 @@ impl Keeper {
 
 impl Watch {
     /// Waits for a server's next word, a caller, or the deadline.
-    fn wait(&mut self, server: &Link, listener: Option<&OwnedFd>, deadline: Option<Instant>) -> Event {
+    fn wait(&mut self, server: &Server, listener: Option<&OwnedFd>, deadline: Option<Instant>) -> Event {
         loop {
+            // Before it has mounted, a server takes no orders.
+            if server.urge(self.urgency) && matches!(self.phase, Phase::Mounting) {
+                server.signal(Signal::TERM);
+            }
             self.unmount_if_asked();
-            let watched = [Some(self.signals.as_fd()), Some(server.as_fd()), listener.map(AsFd::as_fd)];
+            let watched =
+                [Some(self.signals.get_read().as_fd()), Some(server.link.as_fd()), listener.map(AsFd::as_fd)];
             let mut polled = Vec::from_iter(
                 watched.into_iter().flatten().map(|one| PollFd::from_borrowed_fd(one, PollFlags::IN)),
             );
@@ -182,9 +220,11 @@ impl Watch {
                 Err(_) => thread::sleep(Duration::from_millis(10)),
             }
             match polled.iter().position(|one| !one.revents().is_empty()) {
-                Some(0) => self.take_signal(),
-                Some(1) => match server.receive() {
-                    Ok(Heard::Message(Report::Signalled, _)) => self.is_ending = true,
+                Some(0) => self.take_signals(),
+                Some(1) => match server.link.receive() {
+                    Ok(Heard::Message(Report::Signalled, _)) => {
+                        self.urgency = self.urgency.max(Urgency::Unmount)
+                    }
                     Ok(Heard::Message(Report::Unmounted, _)) => self.phase = Phase::Unmounted,
                     Ok(Heard::Message(report, descriptors)) => return Event::Said(report, descriptors),
                     Ok(Heard::End) => return Event::Gone,
@@ -196,29 +236,25 @@ impl Watch {
         }
     }
 
-    fn take_signal(&mut self) {
-        let _ = self.signals.read(&mut [0]);
-        if std::mem::replace(&mut self.was_signalled, true) {
-            process::exit(1);
-        }
-        self.is_ending = true;
-        if let Phase::Mounting(server) = self.phase {
-            let _ = kill_process(server, Signal::TERM);
+    fn take_signals(&mut self) {
+        for signal in self.signals.pending() {
+            self.urgency = self.urgency.max(self.count.add(signal));
         }
     }
 
     fn unmount_if_asked(&mut self) {
-        let (true, Phase::Mounted(place)) = (self.is_ending, &self.phase) else {
+        if self.urgency == Urgency::None || !matches!(self.phase, Phase::Mounted) {
             return;
-        };
-        let place = place.clone();
-        self.phase = Phase::Unmounting;
-        // It may wait for a server, and that for the keeper.
-        let unmount = move || {
-            mounting::unmount(&place).inspect_err(|error| warn(&format!("dfuse: cannot unmount: {error}")))
-        };
-        if let Err(error) = thread::Builder::new().spawn(unmount) {
-            warn(&format!("dfuse: cannot unmount: {error}"));
         }
+        self.phase = Phase::Unmounting;
+        // A server that is stopped has not reported the end of its mount.
+        if self.control.as_ref().is_some_and(|control| !control.is_current()) {
+            return;
+        }
+        let (device, failed) =
+            (self.device.clone(), |error| warn(&format!("dfuse: cannot unmount: {error}")));
+        // It may wait for a server, and that for the keeper.
+        let unmount = move || mounting::unmount(&device).unwrap_or_else(failed);
+        self.unmounting = thread::Builder::new().spawn(unmount).map_err(failed).ok();
     }
 }

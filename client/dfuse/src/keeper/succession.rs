@@ -20,6 +20,7 @@ use super::{
     link::{Heard, Order, Outcome, Report},
     program::Server,
 };
+use crate::fuse::mounting;
 
 /// How long each step may take. The old server has its own, shorter limits for the pause, and names the limit for its image.
 const PREPARING_MAX: Duration = Duration::from_secs(8);
@@ -38,17 +39,24 @@ impl Keeper {
     /// Replaces the server by a new process of the program. After an error the old one goes on.
     pub(super) fn replace_server(&mut self) -> Result<Outcome, String> {
         let path = self.program.path.display().to_string();
-        let mut successor =
-            self.program.start(&Order::Prepare).map_err(|error| format!("cannot run {path}: {error}"))?;
+        // A server that runs from its own mount would wait for itself at a page fault.
+        if mounting::device_at(&self.program.path).is_ok_and(|device| device == self.watch.device) {
+            return Err(format!("{path} lies on this mount; put the program on another file system"));
+        }
+        let kept = Vec::from_iter(self.kept.iter().map(AsFd::as_fd));
+        let mut successor = self
+            .program
+            .start(&Order::Prepare, &kept)
+            .map_err(|error| format!("cannot run {path}: {error}"))?;
         let (release, paused) = self.hand_to(&mut successor).inspect_err(|_| {
             successor.kill();
             // A server that has not paused ignores it.
             let _ = self.server.link.send(&Order::Resume, &[]);
         })?;
         // If the engines have gone just now, they hear of the successor as soon as of the old server's end.
-        let claimed = self.watch.wait(&successor.link, None, Some(Instant::now() + CLAIMING_MAX));
+        let claimed = self.watch.wait(&successor, None, Some(Instant::now() + CLAIMING_MAX));
         // It may have got a signal.
-        self.watch.wait(&self.server.link, None, Some(Instant::now()));
+        self.watch.wait(&self.server, None, Some(Instant::now()));
         std::mem::replace(&mut self.server, successor).kill();
         if matches!(claimed, Event::Gone) {
             return Err("the mount has ended just after its handover".to_owned());
@@ -100,7 +108,7 @@ impl Keeper {
         let (own, deadline) = (self.attempts, Instant::now() + PAUSING_MAX);
         let _ = self.server.link.send(&Order::Pause { attempt: own, versions }, &[]);
         loop {
-            match self.watch.wait(&self.server.link, None, Some(deadline)) {
+            match self.watch.wait(&self.server, None, Some(deadline)) {
                 Event::Said(Report::Image { attempt, paused_ms, patience_ms }, descriptors)
                     if attempt == own =>
                 {
@@ -123,7 +131,7 @@ impl Keeper {
     /// The successor's next word, or why it has failed before it `has_done` its step.
     fn hear(&mut self, successor: &mut Server, time: Duration, has_done: &str) -> Result<Report, String> {
         let path = self.program.path.display();
-        match self.watch.wait(&successor.link, None, Some(Instant::now() + time)) {
+        match self.watch.wait(successor, None, Some(Instant::now() + time)) {
             Event::Said(Report::Failed { reason }, _) => Err(reason),
             Event::Said(report, _) => Ok(report),
             Event::Gone => {
