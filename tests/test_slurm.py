@@ -42,7 +42,7 @@ def test_a_new_group_counts_in_the_next_job(site):
     site.shell("srun daos container update-acl --entry A:G:41100@:rw tank work", "alice")
     job = "srun --comment=daos=tank/work sh -c 'daos filesystem ls daos://tank/work/ && ls $DAOS_JOB_DIR/tank/work'"
     denied = site.shell(job, "bob", check=False)
-    assert denied.returncode != 0 and "tank/work is not mounted on n" in denied.stdout and "access denied" in denied.stderr
+    assert denied.returncode != 0 and "tank/work is not mounted on n" in denied.stdout and "access denied" in denied.stdout
     site.shell("usermod --append --groups physics bob; sleep 2")
     site.shell(job, "bob")
     await_cleanup(site)
@@ -52,10 +52,67 @@ def test_a_new_group_counts_in_the_next_job(site):
     "request_", ["tank/none", "tank/../../etc", "tank/a b", "tank/$(touch /run/ran)", "-o/work", "", "tank/work\nx"]
 )
 def test_a_wrong_request_leaves_a_message_and_the_node_up(site, request_):
-    done = site.shell(f"srun --comment={shlex.quote('daos=' + request_)} sh -c 'find $DAOS_JOB_DIR -mindepth 2'", "alice")
-    assert done.stdout.startswith("daos: ") and len(done.stdout.splitlines()) == 1
+    done = site.shell(f"srun --comment={shlex.quote('daos=' + request_)} echo ran", "alice", check=False)
+    assert done.returncode != 0 and done.stdout.startswith("daos: ") and len(done.stdout.splitlines()) == 1
     await_cleanup(site)
     assert all(site.on(node, "ls /run").split().count("ran") == 0 for node in NODES)
+
+
+def by_hand(site, script, settings="", user="$(id -u alice)", comment="daos=tank/work"):
+    """Runs the scripts on a node as Slurm would, where Debian's Slurm cannot make the situation. `settings` is client.env."""
+    return site.on(
+        "n1",
+        f"""export HOME=/ PATH=/usr/local/slurm:/usr/local/bin:$PATH SLURM_JOB_ID=9000 SLURM_JOB_UID={user} SLURM_JOB_GID=100
+        {f"export SLURM_JOB_COMMENT={comment}" if comment else ""}
+        as_user="setpriv --reuid=$SLURM_JOB_UID --regid=100 --clear-groups" job=/run/daos-jobs/9000
+        printf '%s\\n' {shlex.quote(settings)} >/etc/daos/client.env; trap 'epilog; rm /etc/daos/client.env' EXIT
+        {script}""",
+    )
+
+
+def test_a_job_whose_namespace_lacks_the_mount_fails_at_its_start(site):
+    """`job_container/tmpfs` makes such a namespace before the prolog runs."""
+    script = """mkfifo /run/made /run/go
+        unshare --mount sh -c "echo >/run/made; read _ </run/go
+            $as_user task-prolog || echo fails; $as_user touch $job/tank/work/result 2>/dev/null || echo denied
+            echo result >$job/tank/work/of-root" &
+        read _ </run/made; prolog; echo >/run/go; wait
+        $as_user task-prolog; epilog; cat $job/tank/work/of-root; rm -r $job /run/made /run/go"""
+    said = by_hand(site, script).splitlines()
+    assert "Shared=true" in said[0] and said[1:] == ["fails", "denied", "export DAOS_JOB_DIR=/run/daos-jobs/9000", "result"]
+    await_cleanup(site)
+
+
+def test_the_namespace_of_a_later_job_keeps_no_mount_alive(site):
+    script = """prolog; mkfifo /run/made; unshare --mount sh -c 'echo >/run/made; exec sleep 100' >/dev/null &
+        read _ </run/made; rm /run/made; epilog; grep -c dfuse /proc/$!/mounts || true; kill $!"""
+    assert by_hand(site, script) == "0\n"
+    await_cleanup(site)
+
+
+def test_a_user_whom_the_node_cannot_look_up_gets_a_mount_with_all_settings(site):
+    site.shell("srun daos container update-acl --entry A::41234@:rwt tank work", "alice")
+    script = "prolog; cat $job/.errors 2>/dev/null || $as_user daos filesystem query -j $job/tank/work"
+    script += "; pgrep -r S,R,D -x dfuse-server | xargs -I{} cat /proc/{}/environ; grep dfuse /proc/mounts"
+    said = by_hand(site, script, user=41234)
+    assert '"write_back": false' in said and "SLURM_JOB" not in said
+    said = by_hand(site, script, "DAOS_SLURM_OPTIONS=write-back,noexec\nFI_LOG_LEVEL=warn\nDAOS_KEY_FILE=/etc/shadow", 41234)
+    assert '"write_back": true' in said and "FI_LOG_LEVEL=warn" in said and ",noexec" in said and "DAOS_KEY_FILE" not in said
+    await_cleanup(site)
+
+
+def test_all_mounts_share_one_deadline(site):
+    """Each of these waits for its engine. One after the other they would take 80 s."""
+    comment = "daos=" + ",".join(f"tank/c{number}" for number in range(16))
+    settings = "DAOS_SLURM_TIMEOUT=5\nDAOS_AGENT_FILE=/run/none.json"
+    said = by_hand(site, "timeout 60 prolog; ! $as_user task-prolog", settings, comment=comment)
+    assert said.count("no answer within 5 s") == 16
+    await_cleanup(site)
+
+
+def test_an_ordinary_job_does_not_ask_the_controller(site):
+    script = "printf '#!/bin/sh\\ntouch /run/asked' >/usr/local/bin/squeue; chmod +x /usr/local/bin/squeue"
+    by_hand(site, f"{script}; prolog; rm /usr/local/bin/squeue; test ! -e /run/asked", comment="")
 
 
 def test_a_cancelled_job_leaves_nothing_and_spares_its_neighbour(site):
