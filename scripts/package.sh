@@ -86,6 +86,7 @@ if [ "$1" = configure ]; then
         if systemctl is-active --quiet daos-engine; then systemctl restart daos-engine; fi
         systemctl try-restart 'daos-engine@*'
     fi
+    if [ -n "$2" ]; then dpkg-trigger --no-await daos-upgrade; fi
     if [ -z "$2" ]; then
         echo "Next: dmg system init && systemctl enable --now daos-engine && dmg storage format"
     elif [ -d /run/systemd/system ] && ! systemctl is-active --quiet daos-engine 'daos-engine@*'; then
@@ -126,19 +127,20 @@ install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfu
     engine/package/daos-account@.service engine/package/daos-agent.{socket,service}
 install -D -m 755 -t "$folder/daos-client/usr/libexec/daos/slurm" engine/package/slurm/{prolog,epilog,task-prolog}
 install -m 644 -t "$folder/daos-client/usr/libexec/daos/slurm" engine/package/slurm/common.sh
+install -m 755 -t "$folder/daos-client/usr/libexec/daos" engine/package/after-upgrade
 install -D -m 755 -t "$folder/daos-client/sbin" engine/package/mount.daos
 install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/postinst" <<'SCRIPT'
 #!/bin/sh
 set -e
 if [ "$1" = configure ] && [ -n "$2" ]; then
-    if [ -d /run/systemd/system ]; then
-        systemctl daemon-reload
-        systemctl try-restart daos-agent.service
-    fi
-    # A mount that cannot be handed over goes on with its old program.
-    timeout 600 dfuse --upgrade --all || echo "daos-client: some mounts keep the old program; run dfuse --upgrade --all again later" >&2
+    if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
+    # dpkg configures daos-server after this package, and runs triggers last. So the engines restart before the mounts are upgraded.
+    dpkg-trigger --no-await daos-upgrade
+elif [ "$1" = triggered ]; then
+    /usr/libexec/daos/after-upgrade
 fi
 SCRIPT
+echo "interest-noawait daos-upgrade" >"$folder/daos-client/DEBIAN/triggers"
 install -D -m 755 /dev/stdin "$folder/daos-client/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh
 set -e
@@ -164,10 +166,7 @@ install -D -m 644 -t "$folder/daos-s3/lib/systemd/system" engine/package/daos-s3
 install -D -m 755 /dev/stdin "$folder/daos-s3/DEBIAN/postinst" <<'SCRIPT'
 #!/bin/sh
 set -e
-if [ "$1" = configure ] && [ -d /run/systemd/system ]; then
-    systemctl daemon-reload
-    systemctl try-restart 'daos-s3@*'
-fi
+if [ "$1" = configure ] && [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 SCRIPT
 install -m 755 /dev/stdin "$folder/daos-s3/DEBIAN/prerm" <<'SCRIPT'
 #!/bin/sh

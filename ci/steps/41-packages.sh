@@ -67,20 +67,41 @@ inside systemctl enable --now daos-engine
 until inside daos filesystem cat daos://tank/home/greeting >/dev/null 2>&1; do sleep 0.1; done
 inside daos filesystem copy --src /etc --dst daos://tank/home/etc >/dev/null
 # The engine and a mount run while they are upgraded.
+inside sh -c 'echo DFUSE_OPTIONS=--write-back >/etc/daos/client.env'
 inside systemctl enable --now dfuse@tank-home
+inside rm /etc/daos/client.env
+inside systemctl start daos-account@tank-home
+accounting=$(inside systemctl show --property MainPID daos-account@tank-home)
 before=$(inside systemctl show --property MainPID daos-engine)
 rm "$root"/packages/*
 cp "$folder"/new/*.deb "$root/packages"
 keeper=$(inside systemctl show --property MainPID dfuse@tank-home)
 install_new
 [ "$(inside dpkg-query -W -f '${Version}' daos-server)" = 0.1.0+2 ]
+# The mount is handed over after the engine's restart, and other clients go on.
+[[ $(sed -n '/Setting up daos-server (0.1.0+2)/,$p' "$folder/apt.log") == *"upgraded from"*"systemctl try-restart"* ]]
+[ "$(inside systemctl show --property MainPID daos-account@tank-home)" = "$accounting" ]
+inside systemctl stop daos-account@tank-home
 inside systemctl reload dfuse@tank-home
 [ "$(inside daos -j filesystem query /mnt/daos/tank/home | jq .response.handovers)" = 2 ]
 [ "$(inside systemctl show --property MainPID dfuse@tank-home)" = "$keeper" ]
 [ "$(inside systemctl show --property MainPID daos-engine)" != "$before" ]
 [ "$(inside cat /mnt/daos/tank/home/greeting)" = hello ]
-inside systemctl disable --now dfuse@tank-home
+# A stop stores what is buffered.
+[ "$(inside daos -j filesystem query /mnt/daos/tank/home | jq .response.write_back)" = true ]
+inside sh -c 'echo last >/mnt/daos/tank/home/words; systemctl disable --now dfuse@tank-home'
 inside test ! -e /mnt/daos/tank/home/greeting
+[ "$(inside daos filesystem cat daos://tank/home/words)" = last ]
+# A killed mount comes back.
+inside systemctl start dfuse@tank-home
+inside systemctl kill --kill-whom=main --signal=KILL dfuse@tank-home
+inside timeout 60 sh -c 'until systemctl show --property NRestarts dfuse@tank-home | grep -qx NRestarts=1 && test -e /mnt/daos/tank/home/words; do sleep 0.1; done'
+inside systemctl stop dfuse@tank-home
+# A unit that cannot start leaves another mount at its place alone.
+inside dfuse tank/home /mnt/daos/tank/home
+if inside systemctl start dfuse@tank-home 2>/dev/null; then exit 1; fi
+inside systemctl stop dfuse@tank-home
+inside umount /mnt/daos/tank/home
 inside systemctl enable --now daos-engine
 until inside dmg pool list >/dev/null 2>&1; do sleep 0.1; done
 inside daos filesystem copy --src daos://tank/home/etc --dst /root/etc >/dev/null

@@ -69,8 +69,10 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl stop daos-engine '
 
 %post client
 /sbin/ldconfig
-if [ -d /run/systemd/system ]; then systemctl daemon-reload; systemctl try-restart daos-agent.service; fi || :
-if [ "$1" -gt 1 ]; then timeout 600 dfuse --upgrade --all; fi || :
+if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi || :
+
+%posttrans client
+/usr/libexec/daos/after-upgrade || :
 
 %preun client
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
@@ -80,7 +82,7 @@ fi || :
 %postun client -p /sbin/ldconfig
 
 %post s3
-if [ -d /run/systemd/system ]; then systemctl daemon-reload; systemctl try-restart 'daos-s3@*'; fi || :
+if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi || :
 
 %preun s3
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl stop 'daos-s3@*'; fi || :

@@ -35,7 +35,8 @@ def test_the_package_is_upgraded_under_homes_and_nfs(lab, machines):
     server.run(f"dmg pool create --size 20% tank\n{make_pool}")
     for user in ["alice", "bob"]:
         server.run(f"user={user}\n{make_home}")
-    server.run(f"""{mount_on_demand}
+    server.run(f"""echo DFUSE_OPTIONS=--write-back >>/etc/daos/client.env
+        {mount_on_demand.replace("multi-user", "multi-user,write-back")}
         sed -i s/--timeout=600/--timeout=90/ /etc/auto.master.d/homes.autofs; systemctl restart autofs
         daos container create tank shared --type POSIX
         printf '[nfsd]\\ngrace-time=10\\nlease-time=10\\n' >/etc/nfs.conf

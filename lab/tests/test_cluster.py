@@ -111,6 +111,7 @@ def nfs(nodes):
     server, client = nodes[:2]
     [export] = [block for block in guide("files.md") if "/etc/exports" in block]
     server.run(f"""daos container create tank shared --type POSIX
+        echo DFUSE_OPTIONS=--write-back >>/etc/daos/client.env
         printf '[nfsd]\\ngrace-time=10\\nlease-time=10\\n' >/etc/nfs.conf
         clients={client.address}
         {export}

@@ -24,7 +24,8 @@ def test_a_home_appears_on_first_use(machine):
     machine.run(make_pool)
     for user in USERS:
         machine.run(f"user={user}\n{make_home}")
-    machine.run(mount_on_demand)
+    # With write-back, so that the later tests find buffered changes.
+    machine.run(mount_on_demand.replace("multi-user", "multi-user,write-back"))
     assert not machine.run(MOUNTED).stdout
     for user in USERS:
         as_user(machine, user, f"echo of {user} >/home/{user}/note")
