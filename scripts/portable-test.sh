@@ -71,4 +71,9 @@ diff -r /tree /tmp/mount
 python -m pytest -q -p no:cacheprovider /tests
 SCRIPT
 "$root/usr/bin/daos" --agent-file "$root/tmp/afar.json" filesystem cat daos://tank/home/jobs.md | cmp docs/jobs.md
+# This machine's loader finds the library of a tarball that is unpacked into /usr.
+mkdir "$root"/{upper,overlay}
+mount -t overlay -o "lowerdir=/usr,upperdir=$root/upper,workdir=$root/overlay" usr /usr
+tar --extract --file "$results"/daos-rs-*.tar.gz --directory /usr --strip-components 1
+/usr/bin/python3 -c 'import ctypes; ctypes.CDLL("libdaos.so.2")'
 echo "portable: the RPMs, the tarball and the wheel work with glibc 2.28"

@@ -59,7 +59,7 @@ lay_out() {
     install -D -m 644 -t "$tree/usr/lib/systemd/system" engine/package/*.{service,socket}
     install -D -m 755 -t "$tree/usr/sbin" engine/package/mount.daos
     mkdir -p "$tree/usr/libexec/daos"
-    cp -r engine/package/slurm "$tree/usr/libexec/daos"
+    cp -r engine/package/{slurm,after-upgrade} "$tree/usr/libexec/daos"
     install -D -m 644 -t "$tree/usr/share/doc/daos-rs" README.md docs/*.md engine/package/{alerts.yml,grafana.json}
     scripts/manuals.sh "$tree/usr/bin" "$tree"
 }
@@ -74,10 +74,12 @@ prepare
 cargo build --release --target $triple --package=daos-{engine,cli,ddb,capi,s3} --package=dfuse
 lay_out
 check_symbols
-name=daos-rs-$version-linux-x86_64
-tar --create --gzip --owner=0 --group=0 --file "$results/$name.tar.gz" --directory "$tree" --transform "s,^usr,$name,S" usr
 rpmbuild --quiet -bb --target x86_64 --define "_topdir $work/rpm" --define "_rpmdir $results" --define "tree $tree" \
     --define "daos_version $version" --define "daos_release $release" engine/package/daos-rs.spec
+# The loader of Debian and Ubuntu does not search /usr/lib64. It searches /usr/lib even without ldconfig.
+ln -s ../lib64/libdaos.so.2 "$tree/usr/lib"
+name=daos-rs-$version-linux-x86_64
+tar --create --gzip --owner=0 --group=0 --file "$results/$name.tar.gz" --directory "$tree" --transform "s,^usr,$name,S" usr
 "$work/tools/bin/maturin" build --quiet --release --strip --target $triple --compatibility manylinux_2_28 \
     --manifest-path client/python/Cargo.toml --out "$results"
 ls -1 "$results"
