@@ -15,7 +15,7 @@
 #   demo [TREE]          Copies a tree into a system of its own while engines die, and compares it. It needs no DIR.
 #
 # Every engine has a folder of its own in DIR, a server file and a log. SIZE=4 gives each so many GiB (3 if left out), TARGETS=2 so many
-# targets (1). COPIES=1 gives new pools two replicas of their data. CLUSTER_PROFILE=dev uses a build without optimisation.
+# targets (1). COPIES=0 gives new pools one replica of their data instead of two. CLUSTER_PROFILE=dev uses a build without optimisation.
 # FIRST_PORT=20000 has a new system use the 256 ports from there on, instead of any that are free.
 set -euo pipefail
 usage() { sed -n '2,19s/^# \{0,1\}//p' "$0"; }
@@ -157,7 +157,7 @@ configure() { # COUNT
 name: cluster
 mgmt_svc_replicas: [$(printf '"%s", ' "${replicas[@]}" | sed 's/, $//')]
 secret_file: $dir/secret
-copies: ${COPIES:-0}
+${COPIES:+copies: $COPIES}
 telemetry_port: 0
 engines:
 - targets: ${TARGETS:-1}
@@ -203,7 +203,7 @@ start)
     else
         # The others give its rank up as soon as they are sure that it is gone.
         for _ in {1..100}; do
-            why=$(DAOS_DIR=$dir dmg system replace "$number" 2>&1) && break
+            why=$(DAOS_DIR=$dir dmg system replace --force "$number" 2>&1) && break
             sleep 0.1
         done
         grep -q "may take rank" <<<"$why" || fail "$why"

@@ -38,9 +38,9 @@ cp "$programs/lib_daos.so" "$site/daos/_daos.abi3.so"
 "$folder/python/bin/python" - "$site" <<'PYTHON'
 import pathlib, sys, tomllib
 project = tomllib.loads(pathlib.Path("client/python/pyproject.toml").read_text())["project"]
-metadata = pathlib.Path(sys.argv[1]) / "daos-0.4.0.dist-info"
+metadata = pathlib.Path(sys.argv[1]) / "daos-0.5.0.dist-info"
 metadata.mkdir()
-(metadata / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {project['name']}\nVersion: 0.4.0\n")
+(metadata / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {project['name']}\nVersion: 0.5.0\n")
 groups = project["entry-points"].items()
 lines = [f"[{group}]\n" + "".join(f"{name} = {place}\n" for name, place in entries.items()) for group, entries in groups]
 (metadata / "entry_points.txt").write_text("\n".join(lines))

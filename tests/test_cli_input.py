@@ -95,13 +95,33 @@ def test_mkdir_refuses_a_long_path_before_it_makes_anything(engine, kind):
     engine.run("daos", "filesystem", "stat", home + "/b" * 80)
 
 
-def test_an_access_list_that_becomes_empty_is_warned_of(shared_engine):
-    def overwrite(text):
-        return shared_engine.run("daos", "container", "overwrite-acl", "--acl-file", "/dev/stdin", "tank", "emptied", input=text)
+def test_an_access_list_does_not_become_empty_by_mistake(shared_engine):
+    def container(command, *arguments, **options):
+        return shared_engine.run("daos", "container", command, "tank", "emptied", *arguments, **options)
 
-    shared_engine.run("daos", "container", "create", "tank", "emptied")
-    assert overwrite("A::OWNER@:rw\n").stderr == ""
-    assert "is empty now, and admits nobody; it had A::OWNER@:rw" in overwrite("# no entry\n").stderr
+    container("create")
+    assert container("overwrite-acl", "--acl-file", "/dev/stdin", input="A::OWNER@:rw\n").stderr == ""
+    refused = container("overwrite-acl", "--acl-file", "/dev/stdin", input="# no entry\n", check=False)
+    assert refused.returncode == 1 and "has no entry" in refused.stderr
+    assert "is empty now, and admits nobody; it had A::OWNER@:rw" in container("delete-acl", "--principal", "OWNER@").stderr
+
+
+def test_a_new_interval_of_snapshots_keeps_their_number(shared_engine):
+    def kept(*arguments):
+        return shared_engine.run("daos", "container", "snapshots", "tank", "scheduled", *arguments).stdout
+
+    shared_engine.run("daos", "container", "create", "tank", "scheduled", "--type", "POSIX")
+    assert "and 24 are kept" in kept("--every", "1h")
+    assert "and 365 are kept" in kept("--every", "1d", "--keep", "365")
+    assert "and 365 are kept" in kept("--every", "12h")
+
+
+def test_a_sent_container_is_private(shared_engine, tmp_path):
+    shared_engine.run("daos", "container", "create", "tank", "sent", "--type", "POSIX")
+    shared_engine.run("daos", "container", "create-snap", "tank", "sent", "--snap", "first")
+    send = "daos container send tank sent --snap first"
+    shared_engine.run("sh", "-ec", f"umask 022; {send} --output {tmp_path}/named; {send} >{tmp_path}/printed")
+    assert [(tmp_path / name).stat().st_mode & 0o777 for name in ("named", "printed")] == [0o600, 0o600]
 
 
 def test_lengths_of_time_are_read_as_people_type_them(shared_engine):

@@ -134,7 +134,7 @@ def test_the_older_state_of_a_copy_comes_back_when_its_primary_is_lost_in_a_resy
         wait_until("the resync overwrites the copy", undo_files)
         cluster.control("wipe", 2)
         started.result()
-    wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", 2, check=False).returncode == 0)
+    wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", "--force", 2, check=False).returncode == 0)
     assert undo_files()
     assert "dmg pool revert tank" in cluster.run("dmg", "pool", "query", "tank").stdout
     assert cluster.json("dmg", "pool", "revert", "tank")["vpools"] == 1
@@ -162,7 +162,7 @@ def test_a_writing_mount_still_reads_after_a_revert(cluster):
         assert shell("echo text >new; sync new .").returncode == 0
         cluster.control("wipe", 2)
         cluster.control("start", copy)
-        wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", 2, check=False).returncode == 0)
+        wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", "--force", 2, check=False).returncode == 0)
         assert "1 of 1 vpool of pool tank has no replica" in cluster.run("dmg", "pool", "query", "tank").stdout
         assert "an older state of 1 vpool, " in cluster.run("dmg", "pool", "revert", "tank").stdout
         assert "reverted 1 vpool of" in cluster.run("dmg", "system", "events").stdout

@@ -65,7 +65,7 @@ def test_the_files_of_an_engine_are_listed_when_it_is_away_and_when_it_is_lost(c
     cluster.control("wipe", rank)
 
     def replace():
-        return json.loads(cluster.run("dmg", "-j", "system", "replace", rank, check=False).stdout)["response"]
+        return json.loads(cluster.run("dmg", "-j", "system", "replace", "--force", rank, check=False).stdout)["response"]
 
     replaced = wait_until("the engine is given up", replace)
     assert replaced["pools_with_losses"] == 1

@@ -19,7 +19,7 @@ trap finish EXIT
 programs=$(cd "$(scripts/build.sh release daos-engine daos-cli daos-bench)" && pwd)
 PATH="$programs:$PATH"
 
-SIZE=2 scripts/cluster.sh up 3 --dir "$folder/daos" >&2
+SIZE=2 COPIES=0 scripts/cluster.sh up 3 --dir "$folder/daos" >&2
 DAOS_DIR=$folder/daos dmg pool create perf --size 1GiB >&2
 
 place() { echo "http://127.0.0.1:$((23790 + $1))"; }

@@ -180,8 +180,9 @@ fn locked_memory(config: &Config) -> Finding {
 fn open_files(config: &Config, limit: u64) -> Finding {
     let targets = u64::from(config.targets);
     // With copies an engine is the home of four vpools, or of one for each target.
-    let vpools = if config.copies > 0 { 4u64.next_multiple_of(targets) } else { targets };
-    let replicas = vpools * (1 + u64::from(config.copies));
+    let copies = config.copies.unwrap_or(config.membership.is_some().into());
+    let vpools = if copies > 0 { 4u64.next_multiple_of(targets) } else { targets };
+    let replicas = vpools * (1 + u64::from(copies));
     // Files get a quarter of the descriptors.
     let for_files = 4 * replicas * files_of_share(config.size / replicas);
     let (least, good) = (64 * u64::from(config.targets), 1024 * u64::from(config.targets));
@@ -383,7 +384,9 @@ mod tests {
 
     #[test]
     fn memory_is_the_budget_of_the_engine_whatever_its_copies() {
-        let found = |copies| memory(&Config { memory_budget: 4 << 30, copies, ..engine(1 << 50) }, 8 << 30);
+        let found = |copies| {
+            memory(&Config { memory_budget: 4 << 30, copies: Some(copies), ..engine(1 << 50) }, 8 << 30)
+        };
         assert!(
             matches!(found(0), Good(text) if text.starts_with("the memory budget is 4.00 GiB of this machine's 8.0 GiB"))
         );

@@ -103,7 +103,7 @@ pub struct Config {
     /// The system of several engines that this one belongs to; `None`: it is alone.
     pub membership: Option<Membership>,
     /// The `rd_fac` of new pools for which none is named.
-    pub copies: u8,
+    pub copies: Option<u8>,
     /// The engine only prepares to go on alone with its copy of the metadata.
     pub takes_over: bool,
     /// The engine is alone, and only makes itself the first member of a system.
@@ -220,7 +220,7 @@ impl Config {
             bulk_encryption: BulkEncryption::default(),
             local_key_life: LOCAL_KEY_LIFE,
             membership: None,
-            copies: 0,
+            copies: None,
             takes_over: false,
             founds: false,
             offline_work: None,

@@ -47,8 +47,8 @@ pub struct ServerFile {
     pub bulk_encryption: Option<BulkEncryption>,
     /// The longest life, in seconds, of the keys that users of this machine get automatically. 90 days if it is left out.
     pub local_key_seconds: Option<NonZeroU32>,
-    /// The `rd_fac` of new pools for which none is named, 0 to 5. The same on all machines.
-    pub copies: u8,
+    /// The `rd_fac` of new pools for which none is named, 0 to 5. 1 in a system of several engines if it is left out. The same on all machines.
+    pub copies: Option<u8>,
     /// PCI addresses or devices that no `bdev_list` may name.
     pub bdev_exclude: Vec<PathBuf>,
     /// No effect; for files that were written for DAOS. With it, a ram tier whose `scm_mount` is a tmpfs is refused.

@@ -44,7 +44,9 @@ pub fn system(
             .as_deref()
             .expect("each xstream has the contacts")
             .clone(),
-        copies: config.copies,
+        copies: config.copies.unwrap_or(0),
+        chooses_copies: config.copies.is_none(),
+        spreads_metadata: true,
         revocations: revocations.clone(),
     }))
 }

@@ -60,7 +60,7 @@ def test_all_drives_of_the_engine_with_the_metadata_are_replaced(machine):
     machine.run(
         f"find /mnt/pmem0 -name daos.drive -delete; {AS_ENGINE} --engine 0 --replace-drives; systemctl start daos-engine@0"
     )
-    until(machine, "dmg system replace 0")
+    until(machine, "dmg system replace --force 0")
     until(machine, "dmg system check")
     machine.run(f"systemctl start dfuse@tank-home; {WORKLOAD} check {MOUNT} 0 18")
 

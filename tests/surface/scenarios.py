@@ -590,7 +590,7 @@ def recovery(cluster: Cluster) -> Facts:
     cluster.run("daos", "kv", "put", "tank", "box", 1, "key", "lost")
     cluster.control("wipe", 2)
     cluster.control("start", secondary)
-    wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", 2, check=False).returncode == 0)
+    wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", "--force", 2, check=False).returncode == 0)
     said.ask("dmg -j pool revert tank", until_success=True)
     cluster.run("dmg", "pool", "destroy", "--force", "tank")
 

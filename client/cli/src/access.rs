@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use daos::{Acl, Capabilities, Client, DaosError, Entry, OpenOptions, Ownership};
+use daos::{Acl, Capabilities, Client, DaosError, Entry, OpenOptions, Ownership, Principal};
 use daos_program::{
     accounts::numbers_of,
     output::{Answer, Failure, warn},
@@ -151,7 +151,8 @@ fn edited<Place: Args>(work: &AclCommand<Place>, acl: &Acl) -> Result<Acl, Failu
             let gone = parsed(&format!("A:{flags}:{}:", name.trim_start_matches("u:")))?.principal;
             let before = entries.len();
             entries.retain(|entry| entry.principal != gone);
-            if entries.len() == before {
+            // New containers lack this entry, and scripts remove it to make sure of that.
+            if entries.len() == before && gone != Principal::OwnerGroup {
                 return Err(Failure::new(
                     2,
                     format!("the list has no entry of {principal}; get-acl shows it"),
@@ -163,6 +164,10 @@ fn edited<Place: Args>(work: &AclCommand<Place>, acl: &Acl) -> Result<Acl, Failu
             let text = text.map_err(|error| Failure::new(22, format!("{}: {error}", acl_file.display())))?;
             let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
             entries = lines.filter(|line| !line.is_empty()).map(parsed).collect::<Result<_, _>>()?;
+            if entries.is_empty() {
+                let text = "has no entry, so the list stays as it is; to admit nobody, write A::OWNER@:";
+                return Err(Failure::new(22, format!("{} {text}", acl_file.display())));
+            }
         }
     }
     Acl::try_from(entries).map_err(|error| Failure::new(22, error.to_string()))

@@ -9,4 +9,5 @@ pub mod dmg;
 mod input;
 mod owner;
 mod pools;
+mod private_output;
 mod quotas;

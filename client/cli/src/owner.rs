@@ -1,7 +1,7 @@
 //! `daos container set-owner` and `dmg container set-owner`.
 
 use clap::Args;
-use daos::{Capabilities, Client, DaosError, Identity, OpenOptions, Pool, fs::SetAttributes};
+use daos::{Acl, Capabilities, Client, DaosError, Identity, OpenOptions, Pool, Principal, fs::SetAttributes};
 use daos_program::{
     accounts::{group_id, user_id},
     output::{Answer, Failure},
@@ -33,8 +33,9 @@ pub async fn set_as_administrator(
     new: &NewOwner,
 ) -> Result<Answer, Failure> {
     let (uid, gid) = new.ids()?;
+    let list = list_of(client, (pool, container)).await;
     let owner = client.container_set_owner(pool, container, uid, gid).await?;
-    Ok(Answer::new(json!({ "container": container, "owner": owner }), shown(container, owner)))
+    Ok(Answer::new(json!({ "container": container, "owner": owner }), shown(container, owner, list)))
 }
 
 /// Changes the owner as a user with permission `o`.
@@ -66,8 +67,9 @@ async fn set_with_root_folder(
         }
         false => None,
     };
+    let list = container.handle().get_acl().await.ok().map(|ownership| ownership.acl);
     let owner = container.set_owner(uid, gid).await?;
-    let (mut text, mut root_changed) = (shown(name, owner), false);
+    let (mut text, mut root_changed) = (shown(name, owner, list), false);
     if let Some(opened) = for_writing {
         let change = async {
             let fs = opened?.mount().await?;
@@ -83,6 +85,27 @@ async fn set_with_root_folder(
     Ok(Answer::new(json!({ "container": name, "owner": owner, "root_changed": root_changed }), text))
 }
 
-fn shown(container: &str, owner: Identity) -> String {
-    format!("container {container} now belongs to user {} and group {}", owner.uid, owner.gid)
+/// The access list of a container, if the caller may read it.
+async fn list_of(client: &Client, (pool, container): (&str, &str)) -> Option<Acl> {
+    let pool = client.pool_connect_as(pool, Capabilities::READ).await.ok()?;
+    let options = OpenOptions { capabilities: Capabilities::NONE, ..OpenOptions::READ };
+    let read = async { pool.container_open(container, options).await.ok()?.handle().get_acl().await.ok() };
+    let ownership = read.await;
+    // This closes the container handle too. After a failure the end of the process does.
+    let _ = pool.disconnect().await;
+    Some(ownership?.acl)
+}
+
+/// The list stays, so its entry for the owner's group now applies to another group.
+fn shown(container: &str, Identity { uid, gid }: Identity, list: Option<Acl>) -> String {
+    let of_group =
+        |list: Acl| list.entries().iter().find(|entry| entry.principal == Principal::OwnerGroup).copied();
+    let group = match list.map(of_group) {
+        Some(Some(entry)) if entry.capabilities != Capabilities::NONE => {
+            format!("its entry GROUP@ gives {} to group {gid}", entry.capabilities)
+        }
+        Some(_) => "it has no entry GROUP@ that gives the group anything".to_owned(),
+        None => "the group gets what its entry GROUP@ says, if it has one; the owner sees that with daos container get-acl".to_owned(),
+    };
+    format!("container {container} now belongs to user {uid} and group {gid}\n{group}")
 }

@@ -149,6 +149,8 @@ fn succeed(
     let earlier = saved.and_then(|file| addresses::load(file).ok());
     // It does not wait for an engine that may come later.
     let (_, client) = connect(arguments, &Mount { is_from_table: false, ..mount.clone() }, earlier.as_ref())?;
+    // The present server can work with older engines, and this one cannot.
+    client.block_on(client.check_feature_level())?;
     taking::take(&client, mount, orders)
 }
 

@@ -92,12 +92,8 @@ fn normalise(file: &mut ServerFile, report: &mut Report) {
     file.control_log_mask =
         report.take(log_filter(&file.control_log_mask, "control_log_mask")).unwrap_or_default();
     file.provider = provider(&file.provider.to_ascii_lowercase(), report);
-    if file.copies > COPIES_MAX {
-        report.problem(
-            "copies",
-            format!("`copies: {}`", file.copies),
-            format!("choose between 0 and {COPIES_MAX}"),
-        );
+    if let Some(copies) = file.copies.filter(|copies| *copies > COPIES_MAX) {
+        report.problem("copies", format!("`copies: {copies}`"), format!("choose between 0 and {COPIES_MAX}"));
     }
     if file.bulk_encryption == Some(BulkEncryption::Required) && file.secret_file.is_none() {
         report.problem(

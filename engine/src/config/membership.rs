@@ -24,7 +24,7 @@ pub(super) fn assign(file: &ServerFile, configs: &mut [Config], report: &mut Rep
         listed = &[];
     }
     if listed.is_empty() && is_alone {
-        if file.copies > 0 {
+        if file.copies > Some(0) {
             report.notice(
                 "copies",
                 "no effect: a lone engine has no other one to copy to; see `mgmt_svc_replicas`",

@@ -88,7 +88,7 @@ fn file(mut keys: Section<'_>) -> ServerFile {
         secret_file: keys.optional("secret_file"),
         bulk_encryption: bulk_encryption(&mut keys),
         local_key_seconds: keys.optional("local_key_seconds"),
-        copies: keys.optional("copies").unwrap_or_default(),
+        copies: keys.optional("copies"),
         bdev_exclude: keys.optional("bdev_exclude").unwrap_or_default(),
         control_metadata: keys.optional::<Value>("control_metadata").is_some(),
         engines: Vec::new(),

@@ -35,7 +35,7 @@ impl Pair {
 
     fn scrubbed(seed: u64, defect: Option<Defect>, scrub: ScrubConfig) -> Self {
         println!("seed {seed}, {defect:?}");
-        let system = System::build(seed, &[1; 3], 1, scrub);
+        let system = System::build(seed, &[1; 3], 1, scrub, None);
         defect.inspect(|defect| system.sim.plant(*defect));
         system.make_pool(&[0]);
         assert_eq!(system.vpools().len(), 1);

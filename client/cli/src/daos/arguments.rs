@@ -318,9 +318,9 @@ pub enum ContainerCommand {
         /// From one snapshot to the next, such as 10m, 1h or 1d.
         #[arg(long, value_name = "TIME", conflicts_with = "off", value_parser = daos_program::durations::history)]
         every: Option<History>,
-        /// So many stay.
-        #[arg(long, value_name = "COUNT", default_value_t = 24, requires = "every")]
-        keep: u32,
+        /// So many stay. By default as many as now, or 24 in a new schedule.
+        #[arg(long, value_name = "COUNT", requires = "every")]
+        keep: Option<u32>,
         /// No more are taken. Those that are there stay.
         #[arg(long)]
         off: bool,

@@ -241,23 +241,29 @@ fn check_bucket(label: &str, has_shared_files: bool) -> Result<(), Failure> {
     Err(Failure::new(Status::INVALID.0, message))
 }
 
+/// How many snapshots a new schedule keeps.
+const USUAL_SNAPSHOTS: u32 = 24;
+
 /// Sets or shows when snapshots are taken by themselves.
 async fn snapshots(
     client: &Client,
     path: &ContainerPath,
-    (every, keep): (Option<History>, u32),
+    (every, keep): (Option<History>, Option<u32>),
     off: bool,
 ) -> Result<Answer, Failure> {
-    let schedule = match every {
-        Some(History::Seconds(every)) => Some(Some(Schedule { every, keep })),
+    let change = match every {
+        Some(History::Seconds(every)) => Some(Some(every)),
         Some(_) => return Err(Failure::new(Status::INVALID.0, "--every needs a time, such as 10m or 1h")),
         None => off.then_some(None),
     };
-    let options = if schedule.is_some() { SET_PROPERTIES } else { GET_PROPERTIES };
+    let options = if change.is_some() { SET_PROPERTIES } else { GET_PROPERTIES };
     let opened = Opened::open_path(client, path, options).await?;
     let work = async {
         let handle = opened.container.handle();
-        if schedule.is_some() {
+        if let Some(every) = change {
+            let present = handle.query().await.map_err(DaosError::from)?.schedule;
+            let keep = keep.or(present.map(|present| present.keep)).unwrap_or(USUAL_SNAPSHOTS);
+            let schedule = Some(every.map(|every| Schedule { every, keep }));
             let set = PropertiesSet { schedule, ..PropertiesSet::default() };
             handle.properties_set(&set).await.map_err(DaosError::from)?;
         }

@@ -100,6 +100,7 @@ pub enum SystemCommand {
     Top,
     /// Stop the engines cleanly: all of this machine, or those of --ranks.
     ///
+    /// Mounts with write-back store their changes first; it refuses if one does not.
     /// With --ranks it refuses if data would become unavailable, and returns when other engines serve that data.
     #[command(after_help = "Example: dmg system stop --ranks 2")]
     Stop(Stop),
@@ -148,8 +149,11 @@ pub enum SystemCommand {
     ClearExclude(Ranks),
     /// Give up an engine whose storage is lost, so that an empty one can take its rank.
     ///
-    /// What has no in-sync replica elsewhere is lost for good; daos filesystem verify lists those files. The storage is never taken again. Then start an empty engine in its place, and format it.
+    /// It refuses if a pool has data that no other engine has. The storage is never taken again. Then start an empty engine in its place, and format it.
     Replace {
+        /// Give that data up for good. daos filesystem verify lists the lost files afterwards.
+        #[arg(long)]
+        force: bool,
         /// Rank of the engine, as dmg system query lists it.
         rank: u32,
     },
@@ -181,8 +185,8 @@ pub struct Stop {
     /// Only the engines of these ranks, on any machine, such as 0-3,7.
     #[arg(long, short, value_name = "RANK,...")]
     pub ranks: Vec<RankList>,
-    /// Also if data becomes unavailable until they start again. Returns without waiting.
-    #[arg(long, requires = "ranks")]
+    /// Also if data becomes unavailable, or a mount has not stored its changes. Returns without waiting.
+    #[arg(long)]
     pub force: bool,
 }
 

@@ -61,8 +61,8 @@ pub struct Init {
     /// Engines that keep the metadata of a system of several, the same on each machine: 1, 3 or 5 addresses with commas between.
     #[arg(long, value_delimiter = ',', value_name = "ADDRESS")]
     replicas: Vec<IpAddr>,
-    /// How many engines may fail at once: the rd_fac of new pools.
-    #[arg(long, default_value_t = 0, requires = "replicas")]
+    /// How many engines may fail at once: the rd_fac of new pools. 1 gives two replicas.
+    #[arg(long, default_value_t = 1, requires = "replicas")]
     copies: u8,
     /// Take the place of a server file that is there.
     #[arg(long)]

@@ -68,7 +68,7 @@ pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Fail
         }
         SystemCommand::Exclude(ranks) => exclude(client, &ranks, true).await,
         SystemCommand::ClearExclude(ranks) => exclude(client, &ranks, false).await,
-        SystemCommand::Replace { rank } => replace(client, rank).await,
+        SystemCommand::Replace { force, rank } => replace(client, rank, force).await,
         SystemCommand::Drain(moving) => rebuild::drain(client, &moving).await,
         SystemCommand::Remove { rank } => {
             client.members_remove(rank).await?;
@@ -277,8 +277,11 @@ fn losses(pools: u32, has_lost_vpool: bool) -> String {
     }
 }
 
-async fn replace(client: &Client, rank: u32) -> Result<Answer, Failure> {
-    let poorer = client.members_replace(rank).await?;
+async fn replace(client: &Client, rank: u32, force: bool) -> Result<Answer, Failure> {
+    let poorer = match force {
+        true => client.members_replace_forced(rank).await?,
+        false => client.members_replace(rank).await?,
+    };
     let (mut text, mut has_lost_vpool) = (String::new(), false);
     // The engine is given up by now, so a failure here is not the command's.
     let mut alarms = Vec::new();

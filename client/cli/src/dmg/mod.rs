@@ -6,7 +6,6 @@ mod drives;
 mod format;
 mod health;
 mod init;
-mod key_output;
 mod members;
 mod network;
 mod nodes;
@@ -74,7 +73,7 @@ pub fn main() -> ExitCode {
         Command::Support(SupportCommand::CollectLog(work)) => support::collect(&arguments.system, &work),
         Command::Storage(StorageCommand::Format { force }) => format::run(&arguments.system, force),
         Command::System(SystemCommand::Stop(ref engines)) if engines.ranks.is_empty() => {
-            stop::machine(&arguments.system)
+            stop::machine(&arguments.system, engines.force)
         }
         command @ Command::Storage(
             StorageCommand::Add(_)
@@ -250,11 +249,13 @@ async fn pool_create(
     if size.is_none() {
         text += ", all that was free";
     }
-    if let Some(Redundancy { rd_fac, .. }) = redundancy {
-        if size.is_none() && rd_fac > 0 {
-            text += " besides room for a repair";
-        }
-        text += &format!(", with rd_fac {rd_fac} ({})", pool_properties::meaning(rd_fac));
+    let rd_fac = redundancy.map_or(0, |redundancy| redundancy.rd_fac);
+    if size.is_none() && rd_fac > 0 {
+        text += " besides room for a repair";
+    }
+    text += &format!(", with rd_fac {rd_fac} ({})", pool_properties::meaning(rd_fac));
+    if rd_fac > 0 && client.members().await.is_ok_and(|members| members.replicas == 1) {
+        text += "\nthe metadata has one replica, and its disk would take all pools with it; three replicas need three engines: dmg system set-replicas";
     }
     if spec.ranks.is_empty() {
         text += &left_out(client, &label).await;
@@ -262,7 +263,7 @@ async fn pool_create(
     Ok(Answer::new(&pool, text))
 }
 
-/// The highest `copies` of these engines, or of all that a new pool would have. `None` if that is 0.
+/// The highest `copies` that the leader reports for these engines, or of all that a new pool would have. `None` if that is 0.
 async fn usual_redundancy(client: &Client, ranks: &[u32]) -> Result<Option<Redundancy>, Failure> {
     let members = client.members().await?.members;
     let engines = members

@@ -65,7 +65,7 @@ pub async fn run(client: &Client, command: NodeCommand) -> Result<Answer, Failur
                     "earlier keys of {name} have other limits, and stay good; to end them, revoke it and add it again"
                 ));
             }
-            super::key_output::make_private()?;
+            crate::private_output::make_private()?;
             let key = client.node_add(&name, limits, expires).await?;
             let root_as = limits.root_as.map(|(uid, _)| uid);
             Ok(Answer::new(

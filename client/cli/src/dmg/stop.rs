@@ -10,6 +10,7 @@ use daos_program::{
 use daos_xstream::{
     Clock, Env,
     rpc::{Status, system},
+    timeout,
 };
 use serde_json::json;
 
@@ -19,6 +20,9 @@ use super::{arguments::Stop, health::RedundantPool, members::ask_all};
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a stop and its failover may take.
 const FAILOVER_MAX: Duration = Duration::from_secs(60);
+/// How long mounts with write-back are waited for, and each answer of the leader about them.
+const MOUNTS_MAX: Duration = Duration::from_secs(20);
+const LEADER_MAX: Duration = Duration::from_secs(3);
 
 /// Stops the engines of some ranks.
 pub async fn run(client: &Client, Stop { ranks, force }: Stop) -> Result<Answer, Failure> {
@@ -41,7 +45,11 @@ pub async fn run(client: &Client, Stop { ranks, force }: Stop) -> Result<Answer,
 }
 
 /// Stops every engine of this machine that answers.
-pub fn machine(arguments: &SystemArguments) -> Result<Answer, Failure> {
+pub fn machine(arguments: &SystemArguments, force: bool) -> Result<Answer, Failure> {
+    // Engines that cannot be reached as a system serve no mount.
+    if !force && let Ok(client) = arguments.connect() {
+        client.block_on(await_mounts(&client))?;
+    }
     let folders = arguments.find()?.engine_folders();
     let stop = |folder: &PathBuf| {
         let client = Client::connect_to(&System::read(&folder.join("daos.json"))?, FabricChoice::Local)?;
@@ -65,6 +73,26 @@ pub fn machine(arguments: &SystemArguments) -> Result<Answer, Failure> {
     match last {
         Some(error) if stopped == 0 => Err(error.into()),
         _ => Ok(Answer::new(json!({ "engines": stopped }), "stopping")),
+    }
+}
+
+/// Waits until the engines that the client knows can stop without losing what mounts have gathered.
+async fn await_mounts(client: &Client) -> Result<(), Failure> {
+    let (clock, ranks) = (
+        client.env().clock(),
+        Vec::from_iter((0..client.engine_count()).map(|engine| client.rank_of(engine))),
+    );
+    let end = clock.now() + MOUNTS_MAX;
+    loop {
+        match timeout(clock, clock.now() + LEADER_MAX, client.prepare_stop(&ranks)).await {
+            Ok(Err(error)) if error.status() == Status::IN_USE.0 && clock.now() >= end => {
+                let text = format!("no engine was stopped: {error}; repeat this, or say --force");
+                return Err(Failure::new(error.status(), text));
+            }
+            Ok(Err(error)) if error.status() == Status::IN_USE.0 => {}
+            // Without a leader no mount can store. Each engine asks again before it ends.
+            _ => return Ok(()),
+        }
     }
 }
 

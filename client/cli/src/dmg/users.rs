@@ -19,7 +19,8 @@ use daos_xstream::{
 };
 use serde_json::json;
 
-use super::{arguments::UserCommand, key_output};
+use super::arguments::UserCommand;
+use crate::private_output;
 
 /// The default life of a key from a lone engine, which can neither list nor revoke it.
 const LONE_ENGINE_DAYS: u32 = 90;
@@ -77,7 +78,7 @@ async fn add(
         days.is_none() && client.users().await.is_err_and(|error| error.status() == Status::INVALID.0);
     let days = days.or(is_limited.then_some(LONE_ENGINE_DAYS));
     let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
-    key_output::make_private()?;
+    private_output::make_private()?;
     let request = postcard::to_stdvec(&(KeyRequest { uid, gid, expires }, &groups));
     let request = request.map_err(|error| Failure::new(22, error.to_string()))?;
     let key = client.local_system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await.map_err(
@@ -198,7 +199,7 @@ async fn add_s3_key(
     profile: &str,
 ) -> Result<Answer, Failure> {
     let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
-    key_output::make_private()?;
+    private_output::make_private()?;
     let key = S3Key::new(client.env().rng(), Identity { uid, gid }, groups, expires);
     client.s3_key_add(key.clone()).await?;
     let S3Key { id, secret, groups, .. } = key;

@@ -148,16 +148,8 @@ pub struct Surveyor<E: Env> {
 }
 
 impl<E: Env> Surveyor<E> {
-    pub fn new(
-        env: &E,
-        pools: &Rc<Pools<E>>,
-        admission: &Rc<Admission<E>>,
-    ) -> Rc<Self> {
-        Rc::new(Self {
-            env: env.clone(),
-            pools: pools.clone(),
-            admission: admission.clone(),
-        })
+    pub fn new(env: &E, pools: &Rc<Pools<E>>, admission: &Rc<Admission<E>>) -> Rc<Self> {
+        Rc::new(Self { env: env.clone(), pools: pools.clone(), admission: admission.clone() })
     }
 
     /// The space of each vpool, from a round that began less than `age` ago.

@@ -30,19 +30,10 @@ const STRANGER: u32 = 1001;
 struct Disk {
     now: Rc<dyn Fn() -> Duration>,
     latency: Rc<Cell<Duration>>,
-    exists: Rc<Cell<bool>>,
     lines: Rc<RefCell<Vec<(Duration, String)>>>,
 }
 
 impl AuditLog for Disk {
-    fn exists(&self) -> bool {
-        self.exists.get()
-    }
-
-    fn create(&self) {
-        self.exists.set(true);
-    }
-
     fn append(&self, record: &AuditRecord) -> u64 {
         let mut lines = self.lines.borrow_mut();
         let number = lines.len() as u64 + 1;
@@ -70,8 +61,8 @@ impl Site {
             engine.trust();
             config = daos_sim_engine::member(std::slice::from_ref(&engine), 0, &config);
         }
-        let (latency, exists, lines) = Default::default();
-        let disk = Disk { now: Rc::new(move || clock.elapsed()), latency, exists, lines };
+        let (latency, lines) = Default::default();
+        let disk = Disk { now: Rc::new(move || clock.elapsed()), latency, lines };
         let site = Self { cluster: Cluster { sim, engine, config }, disk };
         site.start();
         site.cluster.run(&site.user(OWNER), |client| async move { client.make().await });

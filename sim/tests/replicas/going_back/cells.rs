@@ -45,7 +45,7 @@ fn the_cells_that_a_disk_has_lost_are_repaired_without_a_scrub() {
     let survives = |bug: Option<Bug>| {
         let scrub =
             ScrubConfig { rate: daos_vos::ScrubRate { bytes_per_second: 1 }, ..ScrubConfig::default() };
-        let mut coded = Coded::within(System::build(0, &[1; 3], 1, scrub), 0..3, "EC_2P1G1");
+        let mut coded = Coded::within(System::build(0, &[1; 3], 1, scrub, None), 0..3, "EC_2P1G1");
         bug.inspect(|bug| coded.system.sim.plant(*bug));
         coded.after(1);
         coded.write(0..MIB, MIB).expect("written");

@@ -1,18 +1,10 @@
 //! Containers and classes that ask for more redundancy than their pool has.
 
-use daos_dsm::{
-    client::{DsmError, PoolHandle},
-    rpc::{
-        container as procedure,
-        control::{ContainerOpen, encode},
-        module,
-    },
-};
+use daos_dsm::client::{DsmError, PoolHandle};
 use daos_dsr::{
     class::{class_by_name, object_id},
     client::ObjectList,
 };
-use daos_xstream::rpc::{Call, Opcode};
 
 use super::*;
 
@@ -267,25 +259,6 @@ fn a_level_that_is_cut_short_is_made_once() {
 }
 
 /// It would look for objects of a level in the pool's usual vpools.
-#[test]
-fn a_client_of_the_first_release_is_told_to_update() {
-    let system = System::new(0, ENGINES);
-    system.make_pool(&[0, 1, 2]);
-    let leader = system.engines[system.leader()].address(0);
-    let refusal = system.do_task(async move |env, service| {
-        let (pool_handle, capabilities) = (connect(&service).await.handle(), Capabilities::READ);
-        let open =
-            ContainerOpen { pool_handle, container: name("box"), capabilities, hold: false, shared: false };
-        let (endpoint, opcode) =
-            (Endpoint::of(&env).expect("it is there"), Opcode::new(module::CONTAINER, procedure::OPEN));
-        let call =
-            Call { opcode, handle: Uuid::from_u128(1), timeout: Duration::from_secs(5), ..Call::default() };
-        let peer = endpoint.connect(&leader).await.expect("connected");
-        endpoint.call(peer, &call, &[&encode(&open)]).await.map(drop).expect_err("it is refused").to_string()
-    });
-    assert!(refusal.contains("update this client"), "{refusal}");
-}
-
 /// The vpools of a new level began like those of an engine that has crashed, so all uncommitted epochs of the pool were lost.
 #[test]
 fn a_new_level_interrupts_no_handle() {

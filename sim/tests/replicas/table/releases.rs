@@ -136,7 +136,7 @@ fn new_clients_tables_and_the_new_default_list_wait_for_the_last_engine() {
     system.run(Duration::from_secs(5));
     assert_eq!(state(), (Ok(()), true, "A:G:GROUP@:rc".to_owned()));
     let found = system.do_task(async |_, service| open(&service).await.get(EPOCH_NOW, b"key").await);
-    assert_eq!(found.expect("read").as_deref(), Some(&b"value"[..]));
+    assert_eq!(found.expect("read"), daos::Fetched::Value(b"value".to_vec()));
 }
 
 #[test]

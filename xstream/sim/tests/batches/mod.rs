@@ -15,7 +15,7 @@ use daos_xstream::{
     telemetry::Registry,
     timeout,
 };
-use daos_xstream_sim::{Config, Loss, Node, SimEnv, Simulation};
+use daos_xstream_sim::{Config, Node, SimEnv, Simulation};
 
 use crate::{ECHO, Echo, World, request, seal, world};
 

@@ -5,7 +5,7 @@
 use std::{
     fs::File,
     io::{self, BufReader, BufWriter, IsTerminal},
-    os::fd::AsFd,
+    os::{fd::AsFd, unix::fs::OpenOptionsExt},
     path::Path,
     sync::mpsc::{SyncSender, TrySendError, sync_channel},
     thread,
@@ -59,7 +59,10 @@ pub async fn send(client: &Client, arguments: &Send, bar: &Bar) -> Result<Answer
         let mut sending = container.send(epoch, since).await?;
         let file = match &arguments.output {
             Some(path) => create(path)?,
-            None => standard(io::stdout(), "send it into a file or a pipe, or use --output")?,
+            None => {
+                crate::private_output::make_private()?;
+                standard(io::stdout(), "send it into a file or a pipe, or use --output")?
+            }
         };
         let ((frames, to_write), (done, written)) = (sync_channel(FRAMES_OUT), sync_channel(1));
         thread::Builder::new().name("output".into()).spawn(move || done.send(write(&file, to_write)))?;
@@ -92,10 +95,15 @@ pub async fn send(client: &Client, arguments: &Send, bar: &Bar) -> Result<Answer
     opened.close(outcome).await
 }
 
-/// Opens a device or a pipe, or makes a file. An older backup is never overwritten.
+/// Opens a device or a pipe, or makes a private file. An older backup is never overwritten.
 fn create(path: &Path) -> Result<File, Failure> {
     let is_file = std::fs::metadata(path).map_or(true, |meta| meta.is_file());
-    File::options().write(true).create_new(is_file).open(path).map_err(|error| at_path(path, error))
+    File::options()
+        .write(true)
+        .create_new(is_file)
+        .mode(0o600)
+        .open(path)
+        .map_err(|error| at_path(path, error))
 }
 
 /// Writes frames until they end, and returns their bytes. A file is on media then.

@@ -1,4 +1,4 @@
-//! Keeps a printed key from other users.
+//! Keeps what a command prints, such as a key or a container, from other users.
 
 use std::{
     fs::{File, Permissions},
@@ -8,7 +8,7 @@ use std::{
 
 use daos_program::output::Failure;
 
-/// Gives standard output mode 0600 if it is a file that others may use. Call it before the key is made.
+/// Gives standard output mode 0600 if it is a file that others may use. Call it before a secret is made or printed.
 pub fn make_private() -> Result<(), Failure> {
     let restrict = || {
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
@@ -20,7 +20,7 @@ pub fn make_private() -> Result<(), Failure> {
     };
     restrict().map_err(|error| {
         let message = format!(
-            "no key was made: others can use the file of standard output, and its mode cannot be changed ({error}); \
+            "nothing was done: others can use the file of standard output, and its mode cannot be changed ({error}); \
              chmod 600 it first"
         );
         Failure { message, ..error.into() }
