@@ -2,11 +2,14 @@
 //!
 //! Its times lie there because they change with every entry, in the same step. So does an index of its subfolders, which gives `nlink`
 //! without a counter that concurrent `mkdir` calls would fight over.
+//!
+//! A *wide* folder has too many shards to find all of them empty in the transaction that removes it. They are checked ahead of that
+//! transaction, which is refused if a name was added since the checks began. So each new name of a wide folder changes [`ADDED`].
 
 use std::rc::Rc;
 
-use daos_dsr::client::{Anchor, Change, Condition, Document, Punch, Record};
-use daos_types::ObjectId;
+use daos_dsr::client::{Anchor, Change, Condition, Document, Fetched, Punch, Record, Step};
+use daos_types::{Epoch, ObjectId};
 use daos_xstream::{boxed, join_all};
 
 use crate::{
@@ -28,6 +31,8 @@ pub(crate) const PARTS: &[u8] = b"parts";
 pub(crate) const UP: &[u8] = b"up";
 /// akey below it: each subfolder has an [`index_key`]. Folders stored by release 0.1.0 lack it.
 const INDEXED: &[u8] = b"indexed";
+/// akey below it, in a wide folder: a number that each new name replaces with another.
+const ADDED: &[u8] = b"added";
 /// What a new folder or part has below [`OWN_DKEY`].
 pub(crate) const NEW_FOLDER: &[Record<'static>] = &[(ALIVE, b"1"), (INDEXED, b"1")];
 
@@ -49,6 +54,14 @@ pub(crate) fn up_to(folder: ObjectId, name: &[u8]) -> Vec<u8> {
 /// The condition that a directory is there.
 pub(crate) fn alive() -> Vec<Condition<'static>> {
     vec![Condition::Holds(ALIVE, b"1")]
+}
+
+/// The steps that remove each shard of a folder's document. A step is refused if its shard has a name.
+fn steps_to_remove_empty<T: Store>(
+    document: &Document<T>,
+) -> Result<impl Iterator<Item = Step<'static>>, FsError> {
+    let if_empty = |step| Step { dkey: OWN_DKEY, conditions: vec![Condition::Empty], ..step };
+    Ok(document.steps_to_remove()?.into_iter().map(if_empty))
 }
 
 /// The times that a change of a folder's entries gives it.
@@ -110,6 +123,11 @@ impl OwnTimes {
 }
 
 impl<T: Store> Shared<T> {
+    /// Whether the shards of a folder would leave a transaction too few parts for its other steps.
+    fn is_wide(&self, folder: &Document<T>) -> bool {
+        folder.shard_count() as usize > self.targets.parts_max() / 4 * 3
+    }
+
     /// Adds the steps that go with a change of the entry at `at`: its folder is there, and gets new times.
     pub(crate) fn touch(
         &self,
@@ -119,7 +137,10 @@ impl<T: Store> Shared<T> {
         NameChange { is_new, leaves, comes }: NameChange,
     ) -> Result<(), FsError> {
         let (times, comes) = (touch.record(), comes.map(index_key));
+        let added = (is_new && self.is_wide(&at.document))
+            .then(|| self.uses.next_number(self.options.random).to_le_bytes());
         let mut records: Vec<Record<'_>> = Vec::new();
+        records.extend(added.as_ref().map(|number| (ADDED, &number[..])));
         records.extend(self.options.directory_times.then_some((akey::MTIME, &times[..])));
         records.extend(comes.as_deref().map(|key| (key, &b"1"[..])));
         let mut conditions = alive();
@@ -144,14 +165,40 @@ impl<T: Store> Shared<T> {
         folder: ObjectId,
     ) -> Result<(), FsError> {
         let own = Rc::new(Document::open(&self.targets, folder)?);
+        if self.is_wide(&own) {
+            return self.end_wide_folder(transaction, &own).await;
+        }
         let parts = self.parts_of(&own).await?;
         if parts.is_none() {
             transaction.add(&own.step(OWN_DKEY, vec![Condition::Free(PARTS)], Change::Nothing)?);
         }
         for document in parts.iter().flat_map(|parts| parts.documents()).chain([&own]) {
-            for mut step in document.steps_to_remove()? {
-                (step.dkey, step.conditions) = (OWN_DKEY, vec![Condition::Empty]);
-                transaction.add(&step);
+            steps_to_remove_empty(document)?.for_each(|step| transaction.add(&step));
+        }
+        Ok(())
+    }
+
+    /// Adds the steps that remove a wide folder, which never has parts. Only the shard with its own dkey goes with its entry.
+    #[boxed]
+    async fn end_wide_folder(
+        &self,
+        transaction: &mut Transaction<'_>,
+        own: &Document<T>,
+    ) -> Result<(), FsError> {
+        // A client of 0.4.0 changes only the time when it adds a name.
+        let akeys = [ADDED, akey::MTIME];
+        let values =
+            Vec::from_iter(own.fetch(Epoch::MAX, OWN_DKEY, &akeys).await?.into_iter().map(Fetched::value));
+        let conditions = akeys.iter().zip(&values).map(|(akey, value)| match value {
+            Some(value) => Condition::Holds(akey, value),
+            None => Condition::Free(akey),
+        });
+        let unchanged = own.step(OWN_DKEY, conditions.collect(), Change::Nothing)?;
+        transaction.add(&unchanged);
+        for step in steps_to_remove_empty(own)? {
+            match step.at == unchanged.at {
+                true => transaction.add(&step),
+                false => transaction.add_ahead(&step),
             }
         }
         Ok(())

@@ -9,15 +9,23 @@ use crate::{FsError, directory::Place, timed::reserve::NOTHING};
 pub(crate) struct Transaction<'a> {
     arena: &'a Bump,
     steps: Vec<Step<'a>>,
+    /// See [`add_ahead`](Self::add_ahead).
+    ahead: Vec<Step<'a>>,
 }
 
 impl<'a> Transaction<'a> {
     pub(crate) fn new(arena: &'a Bump) -> Self {
-        Self { arena, steps: Vec::new() }
+        Self { arena, steps: Vec::new(), ahead: Vec::new() }
     }
 
     pub(crate) fn add(&mut self, step: &Step<'_>) {
         self.steps.push(copy(self.arena, step));
+    }
+
+    /// Adds a step that is made before the others, in another transaction. If it is refused, the commit fails with that refusal.
+    /// It must change nothing that a reader sees, because it stays if the other steps are refused.
+    pub(crate) fn add_ahead(&mut self, step: &Step<'_>) {
+        self.ahead.push(copy(self.arena, step));
     }
 
     /// Adds a step below the dkey of a place.
@@ -54,7 +62,16 @@ impl<'a> Transaction<'a> {
         self.steps.iter().flat_map(|step| &step.conditions).flat_map(value).copied().collect()
     }
 
+    async fn commit_ahead(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
+        for steps in self.ahead.chunks(targets.parts_max()) {
+            // Boxed: the futures of all other commits stay small.
+            Box::pin(targets.transact(steps)).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn commit(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
+        self.commit_ahead(targets).await?;
         targets.transact(&self.steps).await
     }
 
@@ -68,6 +85,7 @@ impl<'a> Transaction<'a> {
                 steps.push(Step { at: set.at, dkey: set.dkey, conditions: Vec::new(), change });
             }
         }
+        self.commit_ahead(targets).await?;
         targets.transact(&steps).await
     }
 
@@ -77,10 +95,12 @@ impl<'a> Transaction<'a> {
         targets: &impl TargetObjects,
         sole: &[u16],
     ) -> Result<(), DsrError> {
+        self.commit_ahead(targets).await?;
         targets.transact_sole(&self.steps, sole).await
     }
 
     pub(crate) async fn commit_adding(&self, targets: &impl TargetObjects) -> Result<(), DsrError> {
+        self.commit_ahead(targets).await?;
         targets.transact_adding(&self.steps).await
     }
 }

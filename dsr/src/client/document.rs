@@ -27,6 +27,11 @@ impl<T: TargetObjects> Document<T> {
         self.0.id()
     }
 
+    /// How many shards it has.
+    pub fn shard_count(&self) -> u32 {
+        self.0.striping().shards()
+    }
+
     /// Writes values of one dkey in one atomic step. Its other akeys stay.
     pub async fn update(&self, epoch: Epoch, dkey: &[u8], records: &[Record<'_>]) -> Result<(), DsrError> {
         self.0

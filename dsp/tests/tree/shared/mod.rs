@@ -17,6 +17,7 @@ mod posix;
 mod removed;
 mod scans;
 mod sizes;
+mod wide_folders;
 mod widening;
 
 use std::{
