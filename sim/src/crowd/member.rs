@@ -17,7 +17,7 @@ use daos_xstream::{Clock, Env, IoBuffer, Rng, rpc::Status};
 use daos_xstream_sim::SimEnv;
 
 use super::{MEMBERS, NOW, known::Register};
-use crate::{cluster::pool_name, violation::Rule, workload::Client};
+use crate::{cluster::pool_name, plan::Storage, violation::Rule, workload::Client};
 
 /// Bytes of a line of the log.
 const LINE_BYTES: usize = 700;
@@ -134,6 +134,17 @@ impl Member {
             }
             _ => self.violate(Rule::Refusal, format!("member {} of the crowd: {error}", self.number)),
         }
+    }
+
+    /// Whether a read of a file's bytes has failed because the simulator has damaged the only block tier. Counts such a read.
+    pub(super) fn meets_damage(&self, error: &FsError) -> bool {
+        let mut model = self.client.shared.model.borrow_mut();
+        let statuses = [Status::BAD_CHECKSUM.0, Status::MEDIA_FAILED.0];
+        let is_explained = self.client.shared.plan.storage == Storage::Decaying
+            && model.damaged
+            && matches!(error, FsError::Storage(DsrError::Target { status, .. }) if statuses.contains(status));
+        model.refused_reads += u64::from(is_explained);
+        is_explained
     }
 
     async fn session(&self, work: impl AsyncFn(&Open) -> Result<(), DsmError>) -> Result<(), DsmError> {
@@ -322,7 +333,10 @@ impl Member {
     async fn read_log(&self, open: &Open) -> Result<(), DsmError> {
         let crowd = &self.client.shared.crowd;
         let before = crowd.borrow().lines.clone();
-        let bytes = open.fs.read_file("/log").await.map_err(of_files)?;
+        let bytes = match open.fs.read_file("/log").await {
+            Err(error) if self.meets_damage(&error) => return Ok(()),
+            read => read.map_err(of_files)?,
+        };
         let mut found = BTreeSet::new();
         for line in bytes.chunks(LINE_BYTES) {
             let (head, rest) = line.split_at(line.len().min(4));
@@ -385,4 +399,45 @@ struct Common {
     registers: Vec<Option<u64>>,
     counter: Option<u64>,
     tokens: [Option<u64>; 2],
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        cluster::Cluster,
+        crowd::{audit, member_of},
+        plan::{Helper, Plan},
+    };
+
+    /// The rule that the audit finds broken if the log lies on unreadable sectors, and how many reads it excuses.
+    fn audit_of_an_unreadable_log(is_injected: bool) -> (Option<Rule>, u64) {
+        let plan = Plan { storage: Storage::Decaying, helper: Some(Helper::Crowd), ..Plan::new(0) };
+        let cluster = Cluster::new(0, plan, false);
+        cluster.set_up().expect("it is set up");
+        let shared = cluster.shared.clone();
+        let written = cluster.sim.block_on(&cluster.admin, async move |env| {
+            // So large a write goes to the block tier at once.
+            let write = async |open: &Open| {
+                let file = open.fs.open("/log").await.map_err(of_files)?;
+                file.write_at(0, &[1; 100 * LINE_BYTES]).await.and(file.close().await).map_err(of_files)
+            };
+            member_of(&env, &shared, 0).session(write).await
+        });
+        written.expect("it ends").expect("written");
+        let disk = cluster.engines[0].disk();
+        for (path, _) in disk.files().into_iter().filter(|(path, _)| path.ends_with("/blocks")) {
+            (0..1 << 20).step_by(4096).for_each(|offset| _ = disk.break_sector(&path, offset));
+        }
+        cluster.shared.model.borrow_mut().damaged = is_injected;
+        cluster.sim.block_on(&cluster.admin, |env| audit(env, cluster.shared.clone())).expect("it ends");
+        let model = cluster.shared.model.borrow();
+        (model.violation().map(|violation| violation.rule), model.refused_reads)
+    }
+
+    #[test]
+    fn only_injected_damage_excuses_an_unreadable_log() {
+        assert_eq!(audit_of_an_unreadable_log(true), (None, 1));
+        assert!(matches!(audit_of_an_unreadable_log(false), (Some(_), 0)));
+    }
 }

@@ -60,6 +60,7 @@ impl Member {
                     self.violate(Rule::OpenFiles, format!("{page} is open, and then: {error}"));
                     return Ok(());
                 }
+                Err(error) if self.meets_damage(&error) => break,
                 read => read.map_err(of_files)?,
             };
             let whole = bytes.first().is_some_and(|stamp| bytes.iter().all(|byte| byte == stamp));
