@@ -13,7 +13,7 @@ finish() {
     rm -rf "$folder"
 }
 trap finish EXIT
-cluster up 3
+COPIES=0 cluster up 3
 PATH="$(cat "$folder/programs"):$PATH"
 export DAOS_DIR=$folder
 dmg pool create --size 1GiB tank >/dev/null

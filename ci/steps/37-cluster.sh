@@ -2,7 +2,7 @@
 # Three engines as processes: killed and back, frozen, replaced by an empty one: ci/steps/37-cluster.sh  (half a minute once built)
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-export CLUSTER_PROFILE=dev SIZE=2
+export CLUSTER_PROFILE=dev SIZE=2 COPIES=0
 folder=$(mktemp -d)
 engines=$folder/engines
 trap 'scripts/cluster.sh down --dir "$engines" >/dev/null 2>&1 || true; rm -rf "$folder"' EXIT

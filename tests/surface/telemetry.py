@@ -8,7 +8,7 @@ from .answers import shape
 from .facts import Facts
 
 # The values of these labels name an instance, not a kind of thing.
-INSTANCE_LABELS = {"rank", "target", "le"}
+INSTANCE_LABELS = {"rank", "target", "le", "version"}
 
 
 def request(port: int, path: str, method: str = "GET", host: str = "localhost") -> tuple[int, str, str]:

@@ -441,13 +441,13 @@ impl<E: Env> Pool<E> {
         self.0.store.turn().await;
     }
 
-    /// Lets data and log share one flush from now on. That raises the heap to format version 3, which release 0.2.0 does not open.
+    /// Lets data and log share one flush from now on. That raises a stored heap to format version 3.
     pub fn allow_claims(&self) {
         self.0.store.allow_claims();
     }
 
     /// Until the pool is closed, a new key counts as one more record for each [`RECORD_BYTES`](crate::RECORD_BYTES) of its length.
-    /// Release 0.2.0 would not take those records off when it removes the key.
+    /// Keys that were stored without a hard quota count as one record.
     pub fn weigh_keys(&self) {
         self.0.cache.borrow_mut().weighs_keys = true;
     }

@@ -20,7 +20,7 @@ const PRESENT: u64 = 2;
 const FIRST_FAR: u64 = 3;
 /// The version in which this software writes a pool with a far tier. Each version up to this one has images.
 const PRESENT_FAR: u64 = 4;
-/// The version of a pool that is one space. Release 0.2.0 wrote its image, whose heap has version 2 and a second file.
+/// The version of a pool that is one space. Release 0.2.0 stored its image, whose heap has version 2 and a second file.
 const ONE_SPACE: u64 = 5;
 
 fn image_of(name: &str) -> Vec<(String, Vec<u8>)> {
