@@ -132,12 +132,14 @@ def test_a_mount_outlives_the_keys_from_its_engine(cluster):
     cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--oclass", "SX")
     data = os.urandom(1 << 16)
     with System(cluster.folder / "0").mounted("tank/home") as root, (root / "open").open("w+b", buffering=0) as held:
-
-        def works_through_expiries():
-            for number in range(4):
-                (root / str(number)).write_bytes(data)
-                os.pwrite(held.fileno(), data, number << 20)
-                assert (root / str(number)).read_bytes() == data == os.pread(held.fileno(), len(data), number << 20)
-            return (cluster.folder / "1.log").read_text().count("disconnected: the key has expired") >= 3
-
-        wait_until("three keys have expired", works_through_expiries, 60)
+        assert os.pwrite(held.fileno(), data, 0) == len(data)
+        # Idle beyond the key's end, a handle's time of grace, and a mount's next greeting.
+        time.sleep(12)
+        assert "the key has expired" not in (cluster.folder / "1.log").read_text()
+        # New connections need a renewed key.
+        cluster.control("stop", 1)
+        cluster.control("start", 1)
+        for number in range(4):
+            (root / str(number)).write_bytes(data)
+            os.pwrite(held.fileno(), data, number << 20)
+            assert (root / str(number)).read_bytes() == data == os.pread(held.fileno(), len(data), number << 20)

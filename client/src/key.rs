@@ -165,7 +165,7 @@ fn without_engine(
     clock: &ClientClock,
 ) -> Result<UserKey, DaosError> {
     let is_missing = match &from_file {
-        Ok(key) => (1..=clock.wall().0 / 1_000_000_000).contains(&key.who().expires),
+        Ok(key) => key.who().end().is_some_and(|end| end <= clock.wall().0 / 1_000_000_000),
         Err(error) => matches!(error, DaosError::NoKey { .. }),
     };
     is_missing.then(|| agent::first_key(&system.system, clock)).flatten().unwrap_or(from_file)

@@ -45,17 +45,17 @@ pub fn serial(now: WallTime, revoked_until_us: Option<u64>) -> u64 {
 /// The life of a key that its client renews. For almost so long the client works on while this engine is down.
 const RENEWED_KEY_LIFE: Duration = Duration::from_secs(7 * 86_400);
 
-/// When the key expires that a process of this machine gets now, in seconds since 1970.
+/// When the key expires that a process of this machine gets now, as [`Who::expires`].
 pub fn own_key_expiry(now: WallTime, life_max: Duration, is_renewed: bool) -> u64 {
     let life = if is_renewed { life_max.min(RENEWED_KEY_LIFE) } else { life_max };
-    now.0.div_ceil(1_000_000_000) + life.as_secs()
+    (now.0.div_ceil(1_000_000_000) + life.as_secs()) | Who::KEEPS_CONNECTIONS
 }
 
 /// Why somebody with a key is not let in.
 fn objection(who: &Who, revocations: &Revocations) -> Option<&'static str> {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec.cast_unsigned();
     let is_node = NODE_SUBJECTS.contains(&who.uid);
-    if who.expires != 0 && who.expires <= now {
+    if who.end().is_some_and(|end| end <= now) {
         return Some(match is_node {
             true => "this node's key has expired; ask an administrator for another one (dmg node add)",
             false => EXPIRED_KEY,
@@ -163,7 +163,9 @@ mod tests {
     #[test]
     fn the_key_of_a_local_user_expires() {
         const DAY: u64 = 86_400;
-        let life = |max, is_renewed| own_key_expiry(WallTime(5_000_000_000), max, is_renewed) - 5;
+        let life = |max, is_renewed| {
+            own_key_expiry(WallTime(5_000_000_000), max, is_renewed) - Who::KEEPS_CONNECTIONS - 5
+        };
         assert_eq!([life(LOCAL_KEY_LIFE, false), life(LOCAL_KEY_LIFE, true)], [90 * DAY, 7 * DAY]);
         assert_eq!([false, true].map(|is_renewed| life(Duration::from_secs(DAY), is_renewed)), [DAY; 2]);
     }

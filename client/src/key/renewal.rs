@@ -52,7 +52,7 @@ impl Renewal {
 fn pause_if_old(who: Who, now: WallTime) -> Option<Duration> {
     // The serial is the time at which the key was made.
     let (made, now) = (Duration::from_micros(who.serial), Duration::from_nanos(now.0));
-    let end = if who.expires == 0 { Duration::MAX } else { Duration::from_secs(who.expires) };
+    let end = who.end().map_or(Duration::MAX, Duration::from_secs);
     let is_old = now.saturating_sub(made) >= AGE_MAX.min(end.saturating_sub(made) / 2);
     is_old.then(|| (end.saturating_sub(now) / 100).clamp(PAUSE_MIN, PAUSE_MAX))
 }

@@ -48,7 +48,7 @@ impl<E: Env> Service<E> for AuditedSystem<E> {
         self.given.set(None);
         self.service.call(request, responder);
         match self.given.take() {
-            Some(Who { uid, gid, serial, expires, .. }) => {
+            Some(who @ Who { uid, gid, serial, .. }) => {
                 match node {
                     Some(NodeKeyRequest { subject, uids, gids, root_as, .. }) => {
                         record.detail("subject", subject);
@@ -62,7 +62,7 @@ impl<E: Env> Service<E> for AuditedSystem<E> {
                     }
                 }
                 record.detail("serial", serial);
-                record.detail("expires", expires);
+                record.detail("expires", who.end().unwrap_or(0));
             }
             None if is_from_agent || !(self.may_administer)(credentials) => {
                 record.refuse(Status::NOT_PERMITTED)

@@ -185,8 +185,7 @@ impl<F: Fabric> Secure<F> {
 
     /// Asks `renewal` for the key before each handshake. Its argument says that an engine has refused the last one.
     ///
-    /// Connections end with a key that is not from an agent. With such a key `renewal` is also asked at each look at the peers, so that
-    /// it has the next key by then.
+    /// With a key from an engine, `renewal` is also asked at each look at the peers. So it has a young key when that engine fails.
     #[must_use]
     pub fn with_renewal(self, renewal: impl Fn(bool) -> UserKey + 'static) -> Self {
         if let Some(guard) = &self.guard {

@@ -36,7 +36,7 @@ pub struct Who {
     pub gid: u32,
     /// Names the key, so that it can be revoked.
     pub serial: u64,
-    /// Until when the key is good, in seconds since 1970; 0 for ever.
+    /// Until when the key is good, in seconds since 1970; 0 for ever. It may have the bit [`Who::KEEPS_CONNECTIONS`].
     pub expires: u64,
 }
 
@@ -65,6 +65,13 @@ struct ClaimHeader {
 impl Who {
     /// An engine.
     pub const ENGINE: Self = Self { role: Role::Engine, uid: 0, gid: 0, serial: 0, expires: 0 };
+    /// A bit of `expires`: the key's end refuses new connections, and ends none. An idle program would lose its handles otherwise.
+    pub const KEEPS_CONNECTIONS: u64 = 1 << 63;
+
+    /// When the key expires, in seconds since 1970.
+    pub fn end(&self) -> Option<u64> {
+        Some(self.expires & !Self::KEEPS_CONNECTIONS).filter(|end| *end != 0)
+    }
 }
 
 impl Claim {

@@ -227,6 +227,7 @@ impl<F: Fabric> Guard<F> {
         let claimant = peer.claimant.as_ref().filter(|_| !is_called);
         let Some((Claim { who, node, .. }, _)) = peer.caller.as_ref().or(claimant) else { return false };
         let why = match node {
+            None if who.expires & Who::KEEPS_CONNECTIONS != 0 => (self.objection)(&lasting(*who)),
             None => (self.objection)(who),
             Some(node) => {
                 [node.holder(), *who].into_iter().find_map(|holder| (self.objection)(&lasting(holder)))
