@@ -63,8 +63,8 @@ pub mod management {
     pub const MEMBERS_EXCLUDE: u8 = 7;
     /// What has happened to the engines.
     pub const EVENTS: u8 = 8;
-    /// Give up the storage of an engine, unless a pool loses data with it.
-    pub const MEMBERS_REPLACE: u8 = 9;
+    /// [`MEMBERS_REPLACE`], whatever is lost.
+    pub const MEMBERS_REPLACE_FORCED: u8 = 9;
     /// Take an engine out for good. The body is that of [`MEMBERS_REPLACE`], and the reply is empty.
     pub const MEMBERS_REMOVE: u8 = 40;
     /// The removed ranks, in pages as those of [`NOTICES`].
@@ -141,8 +141,8 @@ pub mod management {
     pub const NODE_REVOKE: u8 = 65;
     /// Before a stop: have mounts store what they have gathered.
     pub const PREPARE_STOP: u8 = 66;
-    /// [`MEMBERS_REPLACE`], whatever is lost.
-    pub const MEMBERS_REPLACE_FORCED: u8 = 67;
+    /// Give up the storage of an engine, unless a pool may lose data with it.
+    pub const MEMBERS_REPLACE: u8 = 67;
     /// Refused unless the system works at the feature level in the body, a `u32`. The reply is empty.
     pub const CHECK_FEATURE_LEVEL: u8 = 68;
 }

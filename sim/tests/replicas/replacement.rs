@@ -57,3 +57,17 @@ fn an_engine_that_stays_away_leaves_a_doubt() {
     let doubts = doubts(&coded.system);
     assert!(matches!(&doubts[..], [text] if text.ends_with("before you destroy pool tank")), "{doubts:?}");
 }
+
+/// Either of the two disks may be the last intact one.
+#[test]
+fn no_engine_is_given_up_unforced_while_the_other_replicas_are_away() {
+    let system = System::new(0, 5);
+    system.do_task(|_, service| make(service));
+    let ranks = [4, system.partner(4)];
+    ranks.iter().for_each(|rank| system.engines[*rank].kill(Loss::Power));
+    system.run(Duration::from_secs(15));
+    for rank in ranks {
+        let answer = system.do_task(async move |_, service| service.members_replace(rank as u32).await);
+        assert_eq!(answer.map_err(|error| error.status()), Err(Status::NOT_EMPTY), "engine {rank}");
+    }
+}

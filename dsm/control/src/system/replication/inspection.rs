@@ -174,6 +174,24 @@ impl<E: Env> Inspector<E> {
         row.replicas.iter().filter(|replica| replica.state.is_complete()).all(is_useless).then_some(engine)
     }
 
+    /// Whether a replica is complete, on a running engine, and not known to be damaged or to have gone back.
+    pub(super) fn is_usable(
+        &self,
+        pool: &PoolState<E>,
+        vpool: VpoolName,
+        row: &Row,
+        replica: &Replica,
+    ) -> bool {
+        let is_fit = || match self.heard(&self.tracker.progress(vpool), replica) {
+            Heard::Mark(mark, _) => !pool.floor(vpool.ordinal).is_above(mark),
+            heard => heard == Heard::Pending,
+        };
+        replica.state.is_complete()
+            && replica.state != State::Damaged
+            && self.roster.life_of(replica.engine).is_some()
+            && (row.primary().is_some() || is_fit())
+    }
+
     /// Whether a vpool without a primary is about to get one.
     pub(super) fn is_deciding(&self, pool: &PoolState<E>, vpool: VpoolName) -> bool {
         let (row, floor, progress) =

@@ -236,6 +236,20 @@ impl<E: Env> ReplicaSets<E> {
         self.only_on(pool, rank).iter().any(|(_, equal)| equal.is_none())
     }
 
+    /// Whether an engine may have the last usable replica of a vpool. Replicas on absent engines may be lost, too.
+    pub fn may_need(&self, pool: &PoolState<E>, rank: u32) -> bool {
+        let is_needed = |(ordinal, row): (u32, &Row)| {
+            let vpool = VpoolName { pool: pool.uuid, ordinal };
+            let stands_in = |replica: &Replica| {
+                replica.engine != rank && self.inspector.is_usable(pool, vpool, row, replica)
+            };
+            row.on(rank).is_some_and(|own| !matches!(own.state, State::Empty | State::Leaving))
+                && !row.replicas.iter().any(stands_in)
+                && self.inspector.equal_replica(pool, vpool, row).is_none()
+        };
+        (0..).zip(&pool.tables.borrow().rows).any(is_needed)
+    }
+
     /// Forgets the replicas of an engine whose storage is given up.
     pub fn give_up_replicas(&self, pool: &PoolState<E>, rank: u32) -> Result<(), Refusal> {
         let choices = self.only_on(pool, rank).into_iter();
