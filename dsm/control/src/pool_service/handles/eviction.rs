@@ -61,10 +61,10 @@ impl<E: Env> Handles<E> {
     /// Evicts a pool's handles that are due, some at a time; returns when the next one is.
     async fn sweep_pool(&self, pool: &Rc<PoolState<E>>) -> Time {
         let (mut next, mut after) = (Time::NEVER, Unbounded);
-        if !pool.are_handles_checked.replace(true)
-            && self.close_disallowed(pool, None, Uuid::nil()).await.is_err()
+        if let Some(spared) = pool.check_due.take()
+            && self.close_disallowed(pool, None, spared).await.is_err()
         {
-            pool.are_handles_checked.set(false);
+            pool.check_later(spared);
             next = self.env.clock().now() + RETRY_INTERVAL;
         }
         loop {

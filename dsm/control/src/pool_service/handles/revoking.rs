@@ -40,6 +40,14 @@ impl Tables {
     }
 }
 
+impl<E: Env> PoolState<E> {
+    /// Leaves the check of all handles to the next sweep. That spares a pool handle only if all who ask for the check do.
+    pub(super) fn check_later(&self, spared: Uuid) {
+        let is_agreed = self.check_due.get().is_none_or(|other| other == spared);
+        self.check_due.set(Some(if is_agreed { spared } else { Uuid::nil() }));
+    }
+}
+
 impl<E: Env> Handles<E> {
     /// Whether a container handle carries a permission that its user no longer has.
     pub fn has_lost_access(&self, tables: &Tables, container: Uuid, handle: Uuid) -> bool {
@@ -72,7 +80,7 @@ impl<E: Env> Handles<E> {
         while let Err(refusal) = self.close_disallowed(pool, container, spared).await {
             if !refusal.status.retry_helps() || clock.now() >= deadline {
                 // The client may not ask again.
-                pool.are_handles_checked.set(false);
+                pool.check_later(spared);
                 self.lost.notify_one();
                 return Err(refusal);
             }

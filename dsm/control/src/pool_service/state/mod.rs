@@ -101,8 +101,8 @@ pub struct PoolState<E: Env> {
     pub(super) askers: Askers,
     /// The closes that are not stored yet.
     pub(super) closes: RefCell<Closes>,
-    /// Otherwise the access lists may no longer allow some of its handles, and no request is closing them.
-    pub(super) are_handles_checked: Cell<bool>,
+    /// Set if the access lists may no longer allow some of its handles, and no request is closing them. It names the pool handle to spare, or is nil.
+    pub(super) check_due: Cell<Option<Uuid>>,
 }
 
 /// What changes in a pool.
@@ -199,7 +199,7 @@ impl<E: Env> PoolState<E> {
             surveys: Surveys::default(),
             askers: Askers::default(),
             closes: RefCell::default(),
-            are_handles_checked: Cell::new(false),
+            check_due: Cell::new(Some(Uuid::nil())),
         })
     }
 

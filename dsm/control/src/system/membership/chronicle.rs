@@ -4,7 +4,6 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
     rc::Rc,
-    time::Duration,
 };
 
 use daos_dsm::rpc::{
@@ -101,15 +100,6 @@ impl<E: Env> Chronicle<E> {
                     EventKind::Apart | EventKind::Silent | EventKind::Stopped | EventKind::StoodIn
                 )
             })
-    }
-
-    /// For an engine that is gone: the time since the first event that says so.
-    pub(super) fn absent_for(&self, rank: u32) -> Duration {
-        use EventKind::{Joined, Leads};
-        let (events, now_ms) = (self.events.borrow(), self.service.env.clock().wall().0 / 1_000_000);
-        let of_it = events.iter().rev().filter(|event| event.rank == rank);
-        let first = of_it.take_while(|event| !matches!(event.kind, Joined | Leads)).last();
-        Duration::from_millis(first.map_or(0, |event| now_ms.saturating_sub(event.at_ms)))
     }
 
     /// The engines whose newest event says that they and others did not reach each other.

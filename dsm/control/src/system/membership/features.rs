@@ -10,14 +10,14 @@ use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::engine::{FEATURE_LEVEL_MIN, Grant, Join};
 use daos_dsm_base::refusal::Refusal;
-use daos_xstream::{Bug, Env, rpc::Status};
+use daos_xstream::{Bug, Clock, Env, rpc::Status};
 
 use super::{listed, roster::Roster};
 use crate::{pool_service::PoolService, system::register::Register};
 
 /// The refusal of an engine whose release does not fit its system. That engine ends.
 pub const MISFIT: Status = Status::BAD_PROTOCOL;
-/// An engine that has been absent for so long no longer holds the feature level back. New clients need the new level to reach any data.
+/// An engine that has been absent for so long under one leader no longer holds the feature level back. New clients need the new level to reach any data.
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
 /// The feature level of a grant. Refuses one at which this engine cannot work.
@@ -127,6 +127,6 @@ impl<E: Env> Roster<E> {
     fn is_long_absent(&self, rank: u32) -> bool {
         self.gone.borrow().contains_key(&rank)
             && !self.engines.borrow().contains_key(&rank)
-            && self.chronicle.absent_for(rank) > ABSENCE_MAX
+            && self.service.env.clock().now().since(self.gone_since.borrow()[&rank]) > ABSENCE_MAX
     }
 }

@@ -116,7 +116,9 @@ impl<E: Env> Membership<E> {
             "the system goes on without engine {rank} only after the end of its lease"
         );
         self.service.reach.lose(rank);
-        self.roster.gone.borrow_mut().insert(rank, has_stopped);
+        if self.roster.gone.borrow_mut().insert(rank, has_stopped).is_none() {
+            self.roster.gone_since.borrow_mut().insert(rank, now);
+        }
         let (is_excluded, is_apart) =
             (self.roster.is_excluded(rank), self.roster.apart.borrow().contains(&rank));
         let is_noted = self.roster.chronicle.has_stopped(rank);

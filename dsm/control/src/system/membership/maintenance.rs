@@ -139,7 +139,10 @@ impl<E: Env> Maintenance<E> {
             false => pool.tables.borrow().map.targets_of(rank).next().is_some(),
         };
         let is_at_stake = |pool: &&Rc<PoolState<E>>| {
-            loses_vpool(pool) || losing.contains(&pool.uuid) || uncounted.contains(&pool.uuid)
+            loses_vpool(pool)
+                || self.steering.sets.may_need(pool, rank)
+                || losing.contains(&pool.uuid)
+                || uncounted.contains(&pool.uuid)
         };
         if !force && self.register.engines()?.get(&rank).is_some_and(|storage| !storage.is_nil()) {
             unless_any_at_stake(
