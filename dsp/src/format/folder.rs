@@ -33,6 +33,8 @@ pub(crate) const UP: &[u8] = b"up";
 const INDEXED: &[u8] = b"indexed";
 /// akey below it, in a wide folder: a number that each new name replaces with another.
 const ADDED: &[u8] = b"added";
+/// More parts than a rename that replaces a folder has beside that folder's shards.
+const OTHER_PARTS_MAX: usize = 32;
 /// What a new folder or part has below [`OWN_DKEY`].
 pub(crate) const NEW_FOLDER: &[Record<'static>] = &[(ALIVE, b"1"), (INDEXED, b"1")];
 
@@ -125,7 +127,8 @@ impl OwnTimes {
 impl<T: Store> Shared<T> {
     /// Whether the shards of a folder would leave a transaction too few parts for its other steps.
     fn is_wide(&self, folder: &Document<T>) -> bool {
-        folder.shard_count() as usize > self.targets.parts_max() / 4 * 3
+        let parts_max = self.targets.parts_max();
+        folder.shard_count() as usize > parts_max - OTHER_PARTS_MAX.min(parts_max / 4)
     }
 
     /// Adds the steps that go with a change of the entry at `at`: its folder is there, and gets new times.

@@ -6,8 +6,8 @@
 //!   of its blocks are allocated. Memory holds only a summary of each zone, so the tables can be paged out.
 //! * The bitmap of a chunk that is no run is all zeros, as are bits beyond a run's last block.
 //! * A run always has an allocated block at the end of a transaction: an empty one goes back to the free chunks. So the
-//!   free space after everything is freed is that before anything was allocated. A heap with a log that was stored by
-//!   a release up to 0.3.0 can have an empty run, so opening accepts one there, and counts it as full.
+//!   free space after everything is freed is that before anything was allocated. A heap with a log can have an empty run
+//!   if a release up to 0.3.0 stored it, so opening accepts one there, and counts it as full.
 //! * A block freed by a transaction is allocated again only after that transaction was sealed.
 //! * No block is allocated on a damaged page. An allocation gives up no space for a page that may come back.
 //!
