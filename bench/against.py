@@ -82,8 +82,7 @@ def system(programs: Path, engines: int, scratch: Path) -> Iterator[list[str]]:
         return
     with tempfile.TemporaryDirectory(dir=scratch) as folder:
         try:
-            settings = {"DAOS_PROGRAMS": str(programs), "SIZE": "2", "COPIES": "0"}
-            run("scripts/cluster.sh", "up", str(engines), "--dir", folder, **settings)
+            run("scripts/cluster.sh", "up", str(engines), "--dir", folder, DAOS_PROGRAMS=str(programs), SIZE="2", COPIES="0")
             run(programs / "dmg", "pool", "create", "perf", "--size", "1GiB", DAOS_DIR=folder)
             yield ["--dir", folder, "--pool", "perf"]
         finally:

@@ -166,7 +166,12 @@ class Cluster(System):
 
     def start(self, engines: int, copies: int | None = 0, size_gib: int = 2, targets: int = 1) -> None:
         """Makes a new system, and waits until all its engines serve. With `copies=None` the server files name none."""
-        settings = {"COPIES": "" if copies is None else copies, "SIZE": size_gib, "TARGETS": targets, "FIRST_PORT": self._reserve_ports()}
+        settings = {
+            "COPIES": "" if copies is None else copies,
+            "SIZE": size_gib,
+            "TARGETS": targets,
+            "FIRST_PORT": self._reserve_ports(),
+        }
         self.control("up", engines, **{name: str(value) for name, value in settings.items()})
 
     def control(self, *command: Argument, **settings: str) -> None:

@@ -116,7 +116,7 @@ def test_the_counts_follow_a_pool_that_lacks_replicas(cluster):
     running.remove(lost)
     cluster.control("wipe", lost)
     await_found("engine_out", "lacks_replicas", "data_unavailable")
-    cluster.run("dmg", "system", "replace", lost, "--dir", cluster.folder / str(min(running)))
+    cluster.run("dmg", "system", "replace", "--force", lost, "--dir", cluster.folder / str(min(running)))
     await_found("engine_out", "lacks_replicas", "data_lost", "repair_waits")
     cluster.control("start", lost)
     running.add(lost)

@@ -93,7 +93,9 @@ def test_recipes_of_earlier_manuals_run_and_stored_lists_are_found(engine):
         engine.run("daos", "container", "create", "tank", label)
         engine.run("daos", "container", "delete-acl", "--principal", "GROUP@", "tank", label)
     engine.run("daos", "container", "update-acl", "--entry", "A:G:GROUP@:rw", "tank", "open")
-    [command] = re.findall(r"test_default_access.py does this -->\n```sh\n(.*?)```", (REPOSITORY / "docs/upgrading.md").read_text(), re.DOTALL)
+    [command] = re.findall(
+        r"test_default_access.py does this -->\n```sh\n(.*?)```", (REPOSITORY / "docs/upgrading.md").read_text(), re.DOTALL
+    )
     assert engine.run("bash", "-c", command).stdout.split() == [engine.json("daos", "container", "query", "tank", "open")["uuid"]]
     said = engine.run("daos", "container", "set-owner", "--group", "4242", "tank", "open").stdout
     assert "GROUP@ gives rw to group 4242" in said, said

@@ -7,7 +7,7 @@ import subprocess
 import time
 
 import pytest
-from cluster import TIMEOUT_SECONDS, System, wait_until
+from cluster import TIMEOUT_SECONDS, System
 from configured import Configured
 from nodes import ComputeNode
 from siblings import siblings_in

@@ -162,7 +162,9 @@ def test_a_writing_mount_still_reads_after_a_revert(cluster):
         assert shell("echo text >new; sync new .").returncode == 0
         cluster.control("wipe", 2)
         cluster.control("start", copy)
-        wait_until("engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", "--force", 2, check=False).returncode == 0)
+        wait_until(
+            "engine 2 is given up", lambda: cluster.run("dmg", "system", "replace", "--force", 2, check=False).returncode == 0
+        )
         assert "1 of 1 vpool of pool tank has no replica" in cluster.run("dmg", "pool", "query", "tank").stdout
         assert "an older state of 1 vpool, " in cluster.run("dmg", "pool", "revert", "tank").stdout
         assert "reverted 1 vpool of" in cluster.run("dmg", "system", "events").stdout
