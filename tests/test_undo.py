@@ -182,3 +182,18 @@ def test_a_rollback_that_finds_no_room_says_that_it_is_not_finished(engine, fold
     assert engine.json(*rollback)["unfinished_snapshot"]
     engine.run("daos", "filesystem", "copy", "daos://small/home/file", folder / "back")
     assert (folder / "back").read_bytes() == (folder / "old").read_bytes()
+
+
+def test_a_mount_at_now_shows_each_earlier_change_and_no_later_one(engine, folder):
+    """A later change in the same tick got the epoch that the mount showed. An earlier one could be ahead of the client's clock."""
+    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    (point := folder / "then").mkdir()
+    with engine.mounted("tank/home") as root:
+        for number in range(10):
+            (root / "file").write_text(f"{number} before")
+            engine.run("dfuse", "--at", "now", "tank/home", point)
+            try:
+                (root / "file").write_text(f"{number} after")
+                assert (point / "file").read_text() == f"{number} before"
+            finally:
+                engine.run("umount", point)

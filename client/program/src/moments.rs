@@ -1,6 +1,6 @@
 //! Moments in the life of a container, as people name them: a snapshot, an epoch, or a time.
 
-use daos::{Container, Epoch};
+use daos::{Container, Epoch, EpochState};
 use daos_xstream::rpc::Status;
 use jiff::{Span, Timestamp, ZonedDateTime, civil::DateTime};
 
@@ -11,6 +11,9 @@ pub fn utc(seconds: u64) -> String {
     let time = i64::try_from(seconds).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     time.map_or_else(|| "long after our time".to_owned(), |time| time.to_string())
 }
+
+/// An older epoch is over on the clocks of all engines.
+const SETTLED_AFTER_MS: u64 = 1000;
 
 /// The time that a text names, in milliseconds since 1970: one of the calendar (of this place, unless it says another), or how long
 /// ago.
@@ -40,10 +43,24 @@ pub fn time_named(text: &str) -> Option<u64> {
     time_of(text, &ZonedDateTime::now())
 }
 
-/// The epoch of a container at a time, if that is still kept.
+/// The epoch that a change of a timed container gets now.
+fn present(epochs: &EpochState) -> Epoch {
+    Epoch(epochs.container_hce.0 + 1)
+}
+
+/// The epoch of a container at a time, if that is still kept. Nothing changes in it any more.
 pub async fn epoch_at(container: &Container, text: &str) -> Result<Epoch, Failure> {
     let epoch = epoch_named(container, text).await?;
-    let oldest = container.epochs().await?.lre;
+    let epochs = container.epochs().await?;
+    // This machine's clock may be ahead of the engines'.
+    let (oldest, present) = (epochs.lre, present(&epochs));
+    let epoch = epoch.min(present);
+    // Changes can still get the epoch of the present tick. A copy shows a snapshot.
+    if epoch.0 + SETTLED_AFTER_MS > present.0
+        && container.handle().copy_state().await.map_err(daos::DaosError::from)?.is_none()
+    {
+        container.settle(Some(epoch)).await?;
+    }
     if epoch >= oldest || container.snapshots().await?.contains(&epoch) {
         return Ok(epoch);
     }
@@ -63,6 +80,10 @@ pub async fn epoch_named(container: &Container, text: &str) -> Result<Epoch, Fai
     }
     let now = ZonedDateTime::now();
     match time_of(text, &now) {
+        // This machine's clock may be behind the engines', and would miss the last changes.
+        Some(time) if time as i64 == now.timestamp().as_millisecond() => {
+            Ok(present(&container.epochs().await?))
+        }
         Some(time) if time as i64 <= now.timestamp().as_millisecond() => {
             Ok(container.timeline().await?.epoch_at(time))
         }
