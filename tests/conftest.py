@@ -22,9 +22,9 @@ def folder():
 
 
 @pytest.fixture
-def engine(folder):
-    """A development engine that serves, with a pool `tank`."""
-    engine = Engine(folder / "engine")
+def engine(folder, request):
+    """A development engine that serves, with a pool `tank`. An indirect parameter gives it other arguments."""
+    engine = Engine(folder / "engine", *getattr(request, "param", ()))
     try:
         engine.start()
         engine.run("dmg", "pool", "create", "--size", "1GiB", "tank")

@@ -26,6 +26,7 @@ def test_command_line(program):
 @pytest.mark.parametrize(
     "scenario", [scenarios.containers, scenarios.data, scenarios.backup, scenarios.tenants, scenarios.page, s3.s3]
 )
+@pytest.mark.parametrize("engine", [("--targets", "2", "--size", "2GiB", "--fabric", "local,tcp")], ids=["tcp"], indirect=True)
 def test_answers_of_one_engine(engine, scenario):
     check(f"answers-{scenario.__name__}", scenario(engine))
 
