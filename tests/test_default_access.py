@@ -54,9 +54,8 @@ def test_a_colleague_neither_reads_nor_changes_nor_destroys(engine, run_as):
     ):
         done = run_as(BOB, *command.split(), input="forged", check=False)
         assert done.returncode == 1 and "lacks permission" in done.stderr and "secret" not in done.stdout, (command, done)
-    # Root is of that group, too, and its gateway serves the container.
     with Gateway(engine) as gateway:
-        bucket = Bucket(client(gateway.url, new_key(engine, "root")), "diary")
+        bucket = Bucket(client(gateway.url, new_key(engine, "daemon", "--groups", str(GROUP))), "diary")
         for call in (lambda: bucket.get("key"), lambda: bucket.put("key", b"forged"), bucket.delete_bucket):
             with refused("AccessDenied"):
                 call()

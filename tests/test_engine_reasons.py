@@ -92,7 +92,7 @@ def test_too_little_locked_memory_is_named(folder):
 def test_check_sees_a_folder_that_the_engine_refuses(folder):
     node = Configured(folder)
     node.folder.mkdir()
-    for name, reason in ("superblock.json", "the superblock is damaged"), ("thesis.tex", "not DAOS storage"):
+    for name, reason in ("thesis.tex", "not DAOS storage"), ("superblock.json", "the superblock is damaged"):
         (node.folder / name).write_text("years of work")
         assert reason in node.refused_start("--check") and reason in node.refused_start()
 
@@ -103,13 +103,14 @@ def test_a_failed_format_says_why_and_can_be_repeated(private):
     node.folder.mkdir()
     node.run("mount", "-t", "tmpfs", "-o", "size=64m,nr_inodes=1000,mode=755", "small", node.folder)
     with node.running():
-        before = node.run("ls", "-A", node.folder).stdout
+        listing = ("ls", "-A", "--ignore=audit", node.folder)
+        before = node.run(*listing).stdout
         assert "run dmg storage format" in node.refused("dmg", "pool", "list")
 
         def fails_with(reason):
             answer = json.loads(node.run("dmg", "-j", "storage", "format", check=False).stdout)
             assert answer["status"] == errno.ENOSPC and reason in answer["error"] and "exists" not in answer["error"]
-            assert node.run("ls", "-A", node.folder).stdout == before
+            assert node.run(*listing).stdout == before
             for command in "dmg pool create tank", "daos container list tank", "dmg system check --config /absent":
                 said = node.refused(*command.split())
                 assert "not formatted" in said and reason in said and "mgmt_svc_replicas" not in said

@@ -34,9 +34,9 @@ def test_log_masks_select_their_levels(node, top, engine, arguments, variables, 
     with node.running(*arguments, **variables):
         node.refused("dmg", "storage", "format")
     lines = node.log.read_text().splitlines()
-    # No mask hides the audit log, which has no folder yet.
-    assert '"storage_format"' in "".join(line for line in lines if line.startswith("audit: "))
-    assert {line.split()[1] for line in lines if not line.startswith("audit: ")} - {"INFO"} == levels
+    # No mask hides the audit log.
+    assert any('"storage_format"' in file.read_text() for file in (node.folder / "audit").iterdir())
+    assert {line.split()[1] for line in lines} - {"INFO"} == levels
 
 
 def test_an_unknown_word_is_refused_with_the_known_ones(node):

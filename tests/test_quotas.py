@@ -93,7 +93,7 @@ def test_no_way_leads_round_a_quota(site):
     site.system.run(
         "sh",
         "-c",
-        f"setpriv --reuid {MALLORY} --regid {MALLORY} --clear-groups ./daos container send tank first --snap kept >stream",
+        f"setpriv --reuid {MALLORY} --regid {MALLORY} --clear-groups ./daos container send tank first --snap kept | cat >stream",
         cwd=site.folder,
     )
     with stream.open("rb") as source:
@@ -249,8 +249,9 @@ def test_the_check_names_groups_that_may_destroy_containers(site):
 
     site.system.run("dmg", "pool", "create", "--size", "64MiB", "shared")
     site.system.run("daos", "container", "create", "shared", "roots")
-    assert warnings() == []
     site.run(ALICE, "container", "create", "shared", "alices", group="root")
+    assert warnings() == []
+    site.system.run("dmg", "pool", "update-acl", "--entry", "A:G:GROUP@:rw", "shared")
     ((level, text),) = warnings()
     assert level == "careful" and "pool shared: group 0 " in text
     site.system.run(*text[text.index("dmg pool") :].split())

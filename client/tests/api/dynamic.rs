@@ -204,7 +204,10 @@ fn a_store_is_punched_while_a_slice_cannot_move() {
         }
         let eager = daos_dsr::client::Kv::open(container.objects(), id).unwrap().splitting_beyond(24);
         for _ in 0..6 {
-            eager.put(daos::Epoch::MAX, &0u32.to_le_bytes(), b"").await.unwrap();
+            // If the key lies in the slice, its put has to finish the move.
+            if let Err(error) = eager.put(daos::Epoch::MAX, &0u32.to_le_bytes(), b"").await {
+                assert!(error.to_string().contains("reached its quota"), "{error}");
+            }
         }
         assert_eq!(eager.shards(daos::Epoch::MAX).await.unwrap(), [0, 1]);
         assert_eq!(numbers(&kv, At::Auto).await.len(), 40);

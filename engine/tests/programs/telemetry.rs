@@ -178,7 +178,7 @@ pub fn counts() {
         assert_eq!(more("engine_operations_failed_total", &["module=\"object\""]), 1);
         assert_eq!(more("engine_operations_failed_total", &["module=\"container\""]), 0);
         assert_eq!((done("container", "epoch_hold"), done("container", "epoch_flush")), (2, 3));
-        assert_eq!((done("container", "epoch_commit"), done("container", "open")), (1, 0));
+        assert_eq!((done("container", "epoch_commit"), done("container", "open_levelled")), (1, 0));
         assert_eq!(more("engine_bytes_written_total", &[]), 100 * 50);
         assert_eq!(more("engine_bytes_read_total", &[]), 40 * 50);
         for target in ["target=\"0\"", "target=\"1\""] {

@@ -14,7 +14,7 @@ fn is_drained(system: &System, rank: usize) -> bool {
 #[test]
 fn a_drain_counts_a_pool_that_is_being_made() {
     for is_planted in [false, true] {
-        let system = System::with_copies(0, 4, 0);
+        let system = System::without_tables(0, 4);
         if is_planted {
             system.sim.plant(EARLY_DRAIN);
         }

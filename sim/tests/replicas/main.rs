@@ -166,7 +166,12 @@ impl System {
         Self::build(seed, cores, copies, ScrubConfig::default(), None)
     }
 
-    /// Engines that pass for another release. Below feature level 4, their pools have no table unless they get an `rd_fac`.
+    /// A system below feature level 4. Its pools have no table unless they get an `rd_fac`.
+    fn without_tables(seed: u64, engines: usize) -> Self {
+        Self::of_feature_level(seed, engines, 3)
+    }
+
+    /// Engines that pass for another release.
     fn of_feature_level(seed: u64, engines: usize, level: u32) -> Self {
         Self::build(seed, &vec![CORES; engines], 0, ScrubConfig::default(), Some(level))
     }

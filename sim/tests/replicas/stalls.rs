@@ -156,7 +156,7 @@ fn full_drives_are_named_until_they_have_room() {
 
 #[test]
 fn a_damaged_pool_that_keeps_its_engine_out_is_named() {
-    let system = System::with_copies(0, ENGINES, 0);
+    let system = System::without_tables(0, ENGINES);
     system.do_task(|_, service| make(service));
     let disk = system.engines[2].disk();
     let (heap, _) = disk.files().into_iter().find(|(path, _)| path.ends_with("/1/heap")).expect("a heap");
@@ -177,7 +177,7 @@ fn extends(system: &System, ranks: Vec<u32>) -> bool {
 
 #[test]
 fn a_failed_extension_leaves_no_shares() {
-    let system = System::with_copies(0, ENGINES, 0);
+    let system = System::without_tables(0, ENGINES);
     system.do_task(|_, service| make_on(service, vec![0]));
     let has_share =
         |rank: usize| system.engines[rank].disk().files().iter().any(|(path, _)| path.starts_with("pools/"));

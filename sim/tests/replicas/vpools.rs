@@ -160,7 +160,10 @@ fn bank(seed: u64, bug: Option<Bug>) -> (System, Bank) {
 }
 
 fn bank_with_copies(seed: u64, copies: u8, bug: Option<Bug>) -> (System, Bank) {
-    let system = System::with_copies(seed, ENGINES, copies);
+    let system = match copies {
+        0 => System::without_tables(seed, ENGINES),
+        _ => System::with_copies(seed, ENGINES, copies),
+    };
     bug.into_iter().for_each(|bug| system.sim.plant(bug));
     system.do_task(|_, service| make(service));
     let bank = Bank::open(&system, "tank");
@@ -408,7 +411,7 @@ fn vpools_of_one_xstream_have_their_own_promises_and_locks() {
 /// A pool with one engine needs no promises. What has begun that way keeps its vpools together, also after the pool has grown.
 #[test]
 fn a_vpool_does_not_leave_a_transaction_without_promises() {
-    let system = System::with_copies(0, ENGINES, 0);
+    let system = System::without_tables(0, ENGINES);
     system.do_task(|_, service| make_on(service, vec![0]));
     let bank = Bank::open(&system, "tank");
     let stop = || bank.suspend(&system, 1).map_err(|refusal| refusal.status);
@@ -566,9 +569,7 @@ fn a_vpool_in_the_folder_of_another_is_replaced_from_its_replica() {
 
 #[test]
 fn without_replicas_a_misplaced_vpool_waits_until_it_is_moved_back() {
-    let system = System::with_copies(0, ENGINES, 0);
-    system.do_task(|_, service| make(service));
-    let bank = Bank::open(&system, "tank");
+    let (system, bank) = bank(0, None);
     bank.begin_transfer(&[2, 3]);
     bank.await_work(&system);
     swap_folders(&system, &bank, "pools", ["0", "1"]);

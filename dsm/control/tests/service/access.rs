@@ -311,13 +311,13 @@ fn a_giver_keeps_its_rights_until_the_new_owner_sets_the_list() {
         let other = open_with(&client, OpenMode::default()).await.expect("opened");
         giver.set_owner(Some(ALICE), None).await.expect("given away");
         giver.set_acl(list()).await.expect("it keeps A");
-        assert_refused(other.set_acl(list()).await, Status::NOT_PERMITTED, &[]);
+        assert_refused(other.set_acl(list()).await, Status::BAD_HANDLE, &[]);
     });
     cluster.run(&user(&cluster, ALICE, &[]), move |client| async move {
         open(&client, "r").await.expect("opened").set_acl(list()).await.expect("set");
     });
     cluster.run(&node, move |_| async move {
-        assert_refused(handle.set_owner(Some(OWNER), None).await, Status::NOT_PERMITTED, &[]);
+        assert_refused(handle.set_owner(Some(OWNER), None).await, Status::BAD_HANDLE, &[]);
     });
 }
 

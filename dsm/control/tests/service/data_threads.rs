@@ -79,11 +79,15 @@ fn the_main_thread_writes_to_a_pool_without_a_block_tier() {
         let pool = client.connect().await;
         pool.container_create(Some(label("now")), Default::default(), None).await.expect("a container");
         let (_handle, io) = timed::open(&client).await;
-        for cell in 0..4 {
-            write(&io, (0, cell), EPOCH_NOW, 5, MIB).await.expect("written");
+        for quarter in 0..4 {
+            let (offset, data) = ((quarter * MIB / 4) as u64, IoBuffer::copy_of(&vec![5; MIB / 4]));
+            io.write(at(0, array(1)), EPOCH_NOW, flags::LAST_WINS, None, offset, data)
+                .await
+                .1
+                .expect("written");
         }
         assert_eq!(rings.sent.get(), 1, "one job has shown that");
-        assert_eq!((content(&io, 3).await, rings.sent.get()), (5, 2), "reads are still jobs");
+        assert_eq!((content(&io, 0).await, rings.sent.get()), (5, 2), "reads are still jobs");
     });
 }
 

@@ -16,6 +16,7 @@ use daos_dsp::{FsError, Kind, NewEntry, mount::Mount};
 use daos_xstream::{
     Clock, Env, IoBuffer, Time, both, join_all,
     rpc::{Endpoint, Status},
+    telemetry::Registry,
 };
 use daos_xstream_sim::{Loss, Node, SimEnv};
 
@@ -110,15 +111,16 @@ fn space_orders(cluster: &Cluster, targets: u32) -> u64 {
 #[test]
 fn far_from_any_limit_a_file_costs_no_request_to_the_leader() {
     let cluster = Cluster::sized(2, 3, true, 6 << 30);
-    let about_objects = cluster.counter();
+    let leader = Endpoint::of(&cluster.engines[0].env(0)).expect("it runs");
     cluster.run(&cluster.client(), move |tree| async move {
-        let endpoint = Endpoint::of(tree.container.objects().env()).expect("it has one");
-        let (calls, requests) = (endpoint.counters().calls.get(), about_objects());
+        let metrics = Registry::default();
+        leader.measure(&metrics.scope(&[]));
         let mount = mount(&tree, true);
         write_files(&mount, "d", 400, 9000).await;
         assert!(mount.has_unsynced());
         mount.end().await.expect("stored");
-        let to_leader = (endpoint.counters().calls.get() - calls) - (about_objects() - requests);
+        let of_module = |module| metrics.durations("engine_operations_seconds", "module", module).count();
+        let to_leader = of_module("pool") + of_module("container");
         // To get the credit, raise it twice and release it, and the requests that wait in between.
         assert!((2..=10).contains(&to_leader), "{to_leader} requests");
     });

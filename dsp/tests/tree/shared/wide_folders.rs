@@ -16,7 +16,7 @@ use super::cluster::{Cluster, Tree, attributes};
 
 type Objects = Container<SimEnv>;
 
-const PARTS_MAX: usize = 8;
+const PARTS_MAX: usize = 12;
 const VPOOLS: u32 = 20;
 
 /// The clock stands still, so no time tells of a change, unless it is a folder's first.

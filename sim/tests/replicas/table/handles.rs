@@ -81,7 +81,10 @@ pub(super) async fn writes(handle: &Handle, ordinal: u32) -> bool {
 
 /// A system with "box" in "tank". Without `copies` the pool has no table.
 fn system(seed: u64, copies: u8, defect: Option<Defect>) -> System {
-    let system = System::with_copies(seed, ENGINES, copies);
+    let system = match copies {
+        0 => System::without_tables(seed, ENGINES),
+        _ => System::with_copies(seed, ENGINES, copies),
+    };
     match copies {
         0 => system.do_task(|_, service| make(service)),
         _ => system.make_pool(&[0, 1, 2]),

@@ -89,16 +89,16 @@ fn an_absent_engine_holds_the_feature_level_until_it_is_given_up() {
 
 #[test]
 fn an_engine_that_has_long_been_absent_holds_the_feature_level_no_more() {
-    let system = System::new(0, 4);
-    system.make_pool(&[0, 1, 2]);
-    system.stop(3, false);
-    (0..3).for_each(|rank| assert_eq!(system.install(rank, NEXT), None));
+    let system = System::new(0, 5);
+    system.make_pool(&[0, 1, 2, 3]);
+    system.stop(4, false);
+    (0..4).for_each(|rank| assert_eq!(system.install(rank, NEXT), None));
     let refusal = system.do_task(async |_, service| service.check_feature_level().await);
     assert_eq!((system.features().0, refusal), (FEATURE_LEVEL, Ok(())));
     system.run(Duration::from_secs(600));
     assert_eq!(system.features().0, NEXT);
-    assert!(system.start_as(3, FEATURE_LEVEL).is_some_and(|refusal| refusal.contains("upgrade this one")));
-    assert_eq!(system.start_as(3, NEXT), None);
+    assert!(system.start_as(4, FEATURE_LEVEL).is_some_and(|refusal| refusal.contains("upgrade this one")));
+    assert_eq!(system.start_as(4, NEXT), None);
 }
 
 /// Three engines of the last release, with a pool that has no table.
@@ -128,11 +128,16 @@ fn new_clients_tables_and_the_new_default_list_wait_for_the_last_engine() {
     };
     let kv = system.do_task(async |_, service| open(&service).await.put(EPOCH_NOW, b"key", b"value").await);
     kv.expect("written");
-    assert_eq!([0, 1].map(|rank| system.install(rank, FEATURE_LEVEL)), [None, None]);
+    // The pool has one replica, so each stop interrupts it.
+    let install = |rank| {
+        system.stop(rank, true);
+        system.start_as(rank, FEATURE_LEVEL)
+    };
+    assert_eq!([0, 1].map(install), [None, None]);
     let (refusal, has_table, group) = state();
     assert!(refusal.as_ref().is_err_and(|text| text.contains("upgrade and start")), "{refusal:?}");
     assert_eq!((has_table, group.as_str()), (false, "A:G:GROUP@:rwt"));
-    assert_eq!(system.install(2, FEATURE_LEVEL), None);
+    assert_eq!(install(2), None);
     system.run(Duration::from_secs(5));
     assert_eq!(state(), (Ok(()), true, "A:G:GROUP@:rc".to_owned()));
     let found = system.do_task(async |_, service| open(&service).await.get(EPOCH_NOW, b"key").await);
