@@ -47,7 +47,9 @@ def wrap(folder, program, script):
 )
 def test_flags(folder, script, noticed):
     wrap(folder, "dfuse", script)
-    expect(facts.released("commands-dfuse"), commands.CommandLines(folder, {"--disable-caching", "--serve"}).facts("dfuse"), *noticed)
+    expect(
+        facts.released("commands-dfuse"), commands.CommandLines(folder, {"--disable-caching", "--serve"}).facts("dfuse"), *noticed
+    )
 
 
 def test_commands_and_hidden_aliases(folder):
