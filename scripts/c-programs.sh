@@ -70,7 +70,7 @@ links dfs_mkdir -ldfs
 links dfs_mount -luuid -ldfs -ldaos
 python3 - "$sdk/lib64" $functions <<'PYTHON'
 import ctypes, sys
-names = {name: name + "2" for name in ["daos_pool_connect", "daos_cont_create", "daos_cont_open", "daos_cont_destroy", "daos_obj_generate_oid"]}
+names = {name: name + "2" for name in ["daos_pool_connect", "daos_pool_query", "daos_cont_create", "daos_cont_open", "daos_cont_destroy", "daos_obj_generate_oid"]}
 for library in ["daos", "dfs", "gurt", "daos_common", "duns", "cart"]:
     there = ctypes.CDLL(f"{sys.argv[1]}/lib{library}.so")
     for function in sys.argv[2:]:
