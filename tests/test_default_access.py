@@ -3,9 +3,10 @@
 import os
 import re
 import shutil
+import subprocess
 
 import pytest
-from cluster import REPOSITORY
+from cluster import REPOSITORY, TIMEOUT_SECONDS
 from gateways import Bucket, Gateway, client, new_key, refused
 
 ALICE, BOB = 61001, 61002
@@ -85,6 +86,18 @@ def test_a_mount_stores_its_buffers_and_then_loses_its_access(engine, run_as):
         with pytest.raises(OSError):
             (root / "new").read_text()
     assert len(run_as(ALICE, "filesystem", "list", "daos://tank/project").stdout.split()) == 51
+
+
+def test_a_command_that_loses_its_access_is_told_so(engine, run_as):
+    run_as(ALICE, "container", "create", "tank", "project", "--type", "POSIX")
+    run_as(ALICE, "container", "update-acl", "--entry", "A::root@:rw", "tank", "project")
+    run_as(ALICE, "filesystem", "put", "daos://tank/project/large", input="x" * (32 << 20))
+    command = ["daos", "filesystem", "cat", "daos://tank/project/large"]
+    with subprocess.Popen(command, env=engine.environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as reader:
+        assert reader.stdout.read(1) == b"x"
+        run_as(ALICE, "container", "delete-acl", "--principal", "root@", "tank", "project")
+        said = reader.communicate(timeout=TIMEOUT_SECONDS)[1].decode()
+    assert reader.returncode == 1 and "a change of an access list" in said, said
 
 
 def test_recipes_of_earlier_manuals_run_and_stored_lists_are_found(engine):

@@ -108,7 +108,9 @@ pub async fn query(client: &Client, name: &str, members: &[MemberEntry]) -> Resu
             "a target is UP_IN while any engine serves its share; dmg system query shows which engines run\n";
     }
     for rank in &failed_over {
-        text += &format!("engine {rank} does not serve; other engines serve its share of the pool\n");
+        text += &format!(
+            "engine {rank} does not serve; other engines stand in wherever they have an in-sync replica\n"
+        );
     }
     let levels = levels(&reply.space);
     for Level { rd_fac, bytes, bytes_free } in &levels {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use clap::Parser;
-use daos::{DaosError, copy::CopyError, fs::history::is_gone};
+use daos::{DaosError, DsrError, FsError, copy::CopyError, fs::history::is_gone};
 use daos_types::text::{escape, escape_bytes, escape_json, escape_lines, is_command};
 use daos_xstream::rpc::Status;
 use serde::Serialize;
@@ -54,6 +54,17 @@ impl Failure {
         }
     }
 
+    /// The same for a call of a file system, whose errno does not tell all causes apart.
+    fn of_file_system(cause: &FsError, errno: i32, message: String) -> Self {
+        let kind = match cause {
+            FsError::Storage(DsrError::Target { status, .. }) if Status(*status) == Status::BAD_HANDLE => {
+                *status
+            }
+            _ => errno,
+        };
+        Self { status: errno, is_gone: is_gone(cause), ..Self::with_remedy(kind, message) }
+    }
+
     /// A failure with an errno, or a number of our own, and what to do.
     pub fn new(status: i32, message: impl Into<String>) -> Self {
         Self {
@@ -66,9 +77,10 @@ impl Failure {
 
 impl From<DaosError> for Failure {
     fn from(error: DaosError) -> Self {
-        let mut failure = Self::with_remedy(error.status(), error.to_string());
-        failure.is_gone |= matches!(&error, DaosError::Fs(cause) if is_gone(cause));
-        failure
+        match &error {
+            DaosError::Fs(cause) => Self::of_file_system(cause, error.status(), error.to_string()),
+            _ => Self::with_remedy(error.status(), error.to_string()),
+        }
     }
 }
 
@@ -80,7 +92,7 @@ impl From<CopyError> for Failure {
                 Self { status: error.errno(), message: error.to_string(), is_gone: false }
             }
             CopyError::Container { error: cause, .. } => {
-                Self { is_gone: is_gone(cause), ..Self::with_remedy(error.errno(), error.to_string()) }
+                Self::of_file_system(cause, error.errno(), error.to_string())
             }
             _ => Self::with_remedy(error.errno(), error.to_string()),
         }
@@ -94,7 +106,10 @@ fn remedy(status: Status) -> Option<&'static str> {
             "ask the owner of the pool or container for access, or work as another user"
         }
         Status::MEDIA_FAILED | Status::INTERNAL => "the engine's log says more",
-        Status::BUSY | Status::TRY_AGAIN | Status::NO_MEMORY | Status::BAD_HANDLE | Status::STALE_HANDLE => {
+        Status::BAD_HANDLE => {
+            "an eviction or a change of an access list may have closed it, so run the command again"
+        }
+        Status::BUSY | Status::TRY_AGAIN | Status::NO_MEMORY | Status::STALE_HANDLE => {
             "run the command again"
         }
         Status::NO_SPACE => "free some space, or use a larger pool",

@@ -35,6 +35,19 @@ fn a_drain_counts_a_pool_that_is_being_made() {
     }
 }
 
+/// The leader divided by the number of targets.
+#[test]
+fn no_pool_is_made_while_all_engines_are_drained() {
+    let system = System::new(0, ENGINES);
+    system.wish(Rebuild::Drain(vec![0, 1])).expect("they have no share");
+    system.engines[2].kill(Loss::Power);
+    system.run(Duration::from_secs(10));
+    let spec = PoolSpec { label: "tank".parse().ok(), bytes: 160 << 20, ..PoolSpec::default() };
+    let refusal =
+        system.do_task(async move |_, service| service.pool_create(&spec).await.expect_err("no room"));
+    assert!(refusal.to_string().contains("all running engines are drained"), "{refusal}");
+}
+
 #[test]
 fn a_drain_right_after_a_reintegration_leaves_no_cell() {
     let coded = Coded::filled(4, 1, "EC_2P1GX", None);

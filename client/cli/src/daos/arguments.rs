@@ -185,7 +185,7 @@ pub struct Classes {
     /// Class of folders, with --type POSIX [default: --oclass, or S1].
     #[arg(long, value_name = "CLASS", value_parser = class_by_name)]
     pub dir_oclass: Option<ObjectClass>,
-    /// Class of files, with --type POSIX [default: --oclass, or the widest code that the pool can repair, or SX].
+    /// Class of files, with --type POSIX [default: --oclass, or the widest code that the pool can repair, or SX; in a timed container as DYN_…].
     ///
     /// With EC_2P1GX large files take 1.5 times their size on three engines, with EC_4P1GX 1.25 times on five. The number behind P says how many may fail.
     #[arg(long, value_name = "CLASS", value_parser = class_by_name)]

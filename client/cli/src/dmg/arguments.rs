@@ -330,7 +330,7 @@ pub enum PoolCommand {
     /// different engines. All engines share a failover and a repair, and new engines take over their part. That needs a system of more than N
     /// engines. The size is without the replicas, and even 100% leaves room to repair one lost engine.
     ///
-    /// The default rd_fac is the highest `copies` of the pool's engines.
+    /// In a system of several engines the default rd_fac is 1, or the highest `copies` in the server files of the pool's engines.
     #[command(
         after_help = "Examples:\n  dmg pool create tank\n  dmg pool create --size 50% --properties rd_fac:1 tank"
     )]

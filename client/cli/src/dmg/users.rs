@@ -102,7 +102,10 @@ async fn add(
 }
 
 fn unknown(user: &str) -> Failure {
-    Failure::new(22, format!("this machine has no user {user:?}; name one by name or number"))
+    Failure::new(
+        22,
+        format!("this machine has no user {user:?}; give the name or number of an account that exists here"),
+    )
 }
 
 async fn list(client: &Client) -> Result<Answer, Failure> {

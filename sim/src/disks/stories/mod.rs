@@ -49,6 +49,13 @@ pub static STORIES: &[Story] = &[
         play: Play::OnCluster(shutdowns::old_disk),
     },
     Story {
+        name: "away-after-shutdown",
+        weight: 1,
+        promise: Promise::NewerWins,
+        canaries: &[UNUSED_EQUAL],
+        play: Play::OnCluster(shutdowns::last_stays_away),
+    },
+    Story {
         name: "missed-write",
         weight: 1,
         promise: Promise::LossIsRefused,

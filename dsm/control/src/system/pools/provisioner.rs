@@ -80,6 +80,14 @@ impl<E: Env> Provisioner<E> {
             session.check_room(Room::ToAddLittle)?;
         }
         let targets = self.roster.targets_on(&request.ranks)?;
+        if targets.is_empty() {
+            return Err(match self.roster.engines.borrow().is_empty() {
+                true => Refusal::new(Status::TRY_AGAIN, "no engine has joined the new leader yet"),
+                false => {
+                    Refusal::new(Status::NO_SPACE, "all running engines are drained; see dmg system query")
+                }
+            });
+        }
         if let Some((_, named)) = redundant {
             self.check_named(named, &targets)?;
         }

@@ -163,12 +163,15 @@ impl<E: Env> Inspector<E> {
         row.replicas.iter().find(is_equal).map(|replica| replica.engine)
     }
 
-    /// The same, if each complete replica has gone back, cannot be read, or is not expected back.
+    /// The same, if each complete replica has gone back, cannot be read, or has stayed away for [`PATIENCE`].
     pub(super) fn stand_by(&self, pool: &PoolState<E>, vpool: VpoolName, row: &Row) -> Option<u32> {
         let engine = self.equal_replica(pool, vpool, row)?;
         let (floor, progress) = (pool.floor(vpool.ordinal), self.tracker.progress(vpool));
+        let waited = self.service.env.clock().now().since(progress.inspections[&engine].since);
         let is_useless = |replica: &Replica| match self.heard(&progress, replica) {
             Heard::Mark(mark, _) => floor.is_above(mark),
+            // Engines start one after the other. Waiting spares this one a resync.
+            Heard::Awaited => waited >= PATIENCE,
             heard => heard == Heard::Nothing,
         };
         row.replicas.iter().filter(|replica| replica.state.is_complete()).all(is_useless).then_some(engine)
