@@ -197,6 +197,8 @@ impl Owner for Shared {
         let system = config.system.map(|system| SystemConfig {
             log_bytes: self.plan.metadata_log_bytes,
             copies: self.plan.copies,
+            // From feature level 4 on, each pool has a table.
+            feature_level: (!self.plan.has_table()).then_some(3),
             contacts: self.seats.books[rank].borrow().clone(),
             ..system
         });
