@@ -288,7 +288,7 @@ impl<E: Env> Membership<E> {
     fn admit(&self, rank: u32) -> Result<(), Refusal> {
         self.roster.wish(rank, |wish| Wish { is_unawaited: false, ..wish })?;
         self.service.reach.admit(rank);
-        self.steering.hosts.end_shutdown();
+        self.review_shutdown();
         Ok(())
     }
 

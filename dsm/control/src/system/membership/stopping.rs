@@ -20,8 +20,8 @@ use daos_dsm_target::{Ask, Host};
 use daos_xstream::{Bug, Clock, Env, Media, race, rpc::Status, sync::Notify, timeout};
 use uuid::Uuid;
 
-use super::maintenance::Maintenance;
-use crate::system::several::Links;
+use super::{joining::Membership, maintenance::Maintenance, roster::Roster};
+use crate::system::{seats::Seats, several::Links};
 
 /// How often the leader looks whether all engines have reported.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -137,6 +137,52 @@ pub fn take_order<E: Env>(env: &E) {
     StopOrder::of(env).0.notify_one();
 }
 
+impl<E: Env> Membership<E> {
+    /// After an engine has joined: ends a shutdown if the metadata keeps its majority now.
+    pub(super) fn review_shutdown(&self) {
+        let going = self.steering.hosts.asking_to_stop();
+        if loss_of_majority(&self.seats, &self.roster, &going, &going).is_none() {
+            self.steering.hosts.end_shutdown();
+        }
+    }
+}
+
+/// Why the metadata would lose its majority without `ranks`, when all that are `going` have gone.
+fn loss_of_majority<E: Env>(
+    seats: &Seats<E>,
+    roster: &Roster<E>,
+    ranks: &BTreeSet<u32>,
+    going: &BTreeSet<u32>,
+) -> Option<String> {
+    // During a move, both the present voters and the future ones need their majority.
+    let mut voters: Vec<u32> = seats.numbered_seats().into_iter().map(|(rank, _)| rank).collect();
+    voters.retain(|rank| seats.replica_of(*rank) == ReplicaState::Votes);
+    let wanted = seats.is_seated().then(|| seats.wanted_seats());
+    [voters].into_iter().chain(wanted).find_map(|voters| loss_among(seats, roster, voters, ranks, going))
+}
+
+fn loss_among<E: Env>(
+    seats: &Seats<E>,
+    roster: &Roster<E>,
+    voters: Vec<u32>,
+    ranks: &BTreeSet<u32>,
+    going: &BTreeSet<u32>,
+) -> Option<String> {
+    let silent = seats.silent_seats();
+    let left = voters
+        .iter()
+        .filter(|rank| !silent.contains(rank))
+        .filter(|rank| !going.contains(rank) && roster.incarnation(**rank).is_some())
+        .count();
+    let needed = voters.len() / 2 + 1;
+    (left < needed && voters.iter().any(|rank| ranks.contains(rank))).then(|| {
+            format!(
+                "the metadata needs {needed} of the engines {}, and {left} would be left; stop fewer, start the others first",
+                listed(&voters)
+            )
+        })
+}
+
 impl<E: Env> Maintenance<E> {
     /// Notes that engines have to stop. Those that are not in the system are passed over. The caller settles it.
     pub async fn stop_engines(&self, request: &MembersStop, number: u64) -> Result<(), Refusal> {
@@ -166,7 +212,7 @@ impl<E: Env> Maintenance<E> {
     pub async fn let_stop(&self, rank: u32, life: Uuid) -> Result<(), Refusal> {
         self.steering.hosts.note_stopping(rank, life);
         let ranks = BTreeSet::from([rank]);
-        if self.loss_of_majority(&ranks, &self.going_with(&ranks)?).is_some() {
+        if loss_of_majority(&self.seats, &self.roster, &ranks, &self.going_with(&ranks)?).is_some() {
             self.steering.hosts.note_shutdown();
         }
         self.recall_if_needed(&ranks)?;
@@ -240,34 +286,12 @@ impl<E: Env> Maintenance<E> {
 
     /// Why data would become unavailable without `ranks`, when all that are `going` have gone.
     fn loss_without(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Result<Option<String>, Refusal> {
-        match self.loss_of_majority(ranks, going).or_else(|| self.loss_of_replicas(ranks, going)) {
+        match loss_of_majority(&self.seats, &self.roster, ranks, going)
+            .or_else(|| self.loss_of_replicas(ranks, going))
+        {
             None => self.loss_of_cells(ranks, going),
             reason => Ok(reason),
         }
-    }
-
-    fn loss_of_majority(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
-        // During a move, both the present voters and the future ones need their majority.
-        let mut voters: Vec<u32> = self.seats.numbered_seats().into_iter().map(|(rank, _)| rank).collect();
-        voters.retain(|rank| self.seats.replica_of(*rank) == ReplicaState::Votes);
-        let wanted = self.seats.is_seated().then(|| self.seats.wanted_seats());
-        [voters].into_iter().chain(wanted).find_map(|voters| self.loss_among(voters, ranks, going))
-    }
-
-    fn loss_among(&self, voters: Vec<u32>, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {
-        let silent = self.seats.silent_seats();
-        let left = voters
-            .iter()
-            .filter(|rank| !silent.contains(rank))
-            .filter(|rank| !going.contains(rank) && self.roster.incarnation(**rank).is_some())
-            .count();
-        let needed = voters.len() / 2 + 1;
-        (left < needed && voters.iter().any(|rank| ranks.contains(rank))).then(|| {
-            format!(
-                "the metadata needs {needed} of the engines {}, and {left} would be left; stop fewer, start the others first",
-                listed(&voters)
-            )
-        })
     }
 
     fn loss_of_replicas(&self, ranks: &BTreeSet<u32>, going: &BTreeSet<u32>) -> Option<String> {

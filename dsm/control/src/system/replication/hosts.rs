@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     time::Duration,
 };
@@ -87,6 +87,11 @@ impl<E: Env> Hosts<E> {
         (self.roster.life_of(rank) == Some(life) && is_recent).then_some(since)
     }
 
+    /// The running engines that have asked to stop.
+    pub fn asking_to_stop(&self) -> BTreeSet<u32> {
+        self.stopping.borrow().keys().copied().filter(|rank| self.asked_to_stop(*rank).is_some()).collect()
+    }
+
     fn shutdown_since(&self) -> Option<Time> {
         let (first, last) = self.shutdown.get()?;
         (self.service.env.clock().now().since(last) < SHUTDOWN_MAX).then_some(first)
@@ -110,7 +115,7 @@ impl<E: Env> Hosts<E> {
         self.shutdown.set(Some((self.shutdown_since().unwrap_or(now), now)));
     }
 
-    /// An engine has joined, and may bring the majority back.
+    /// The metadata keeps its majority after all.
     pub fn end_shutdown(&self) {
         self.shutdown.take();
     }
