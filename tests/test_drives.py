@@ -111,6 +111,7 @@ def test_the_engine_with_the_only_metadata_loses_its_only_drive(rack):
     first, second, third = rack.system([[kdev([loop])] for loop in loops], replicas=1)
     engine = ("daos_engine", "--config", first.file)
     wait_until("all have joined", lambda: len(first.drives()) == 3)
+    first.await_answer("system", "set-replicas", "0")
     store_tree(first)
     await_health(first)
     first.stop()

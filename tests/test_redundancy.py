@@ -214,7 +214,7 @@ def test_what_the_engines_cannot_give_is_refused(cluster):
     assert cluster.json("dmg", "pool", "get-prop", "tank") == properties
 
     cluster.run(*create, "plain")
-    assert not cluster.json("dmg", "pool", "get-prop", "plain")["has_own_redundancy"]
+    assert cluster.json("dmg", "pool", "get-prop", "plain")["rd_fac"] == 0
 
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
@@ -256,7 +256,7 @@ def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder
     cluster.run("daos", "kv", "put", "tank", "scratch", oid, "key", "value")
     assert cluster.json("daos", "object", "query", "tank", "scratch", oid)["rd_fac"] == 2
     vpools = cluster.wait_for_vpools("tank", "all are healthy", lambda vpool: vpool["state"] == "healthy")
-    assert Counter((vpool["rd_fac"], len(vpool["in_sync"])) for vpool in vpools) == {(0, 1): 3, (1, 2): 3, (2, 3): 3}
+    assert Counter((vpool["rd_fac"], len(vpool["in_sync"])) for vpool in vpools) == {(0, 1): 6, (1, 2): 3, (2, 3): 3}
     assert [(level["rd_fac"], level["data_may_fail"]) for level in safety(cluster)["levels"]] == [(1, 1), (2, 2)]
     with cluster.mounted("tank/home") as mount:
         assert 800 << 20 < shutil.disk_usage(mount).total <= 900 << 20

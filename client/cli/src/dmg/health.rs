@@ -143,6 +143,9 @@ impl RedundantPool {
             _ => format!("any {may_fail} {unit}s may fail"),
         };
         text += &format!(" (rd_fac {rd_fac}); {}\n", self.progress());
+        if rd_fac == 0 && members.len() > 1 {
+            text += &format!("for a second replica: dmg pool set-prop {name} rd_fac:1\n");
+        }
         let engines_may_fail = Tolerance::of(&self.vpools, members, &FaultDomains::default()).may_fail();
         text += &self.limits(tolerance, engines_may_fail);
         let levels = self.levels(members);

@@ -88,17 +88,24 @@ fn an_absent_engine_holds_the_feature_level_until_it_is_given_up() {
 }
 
 #[test]
-fn an_engine_that_has_long_been_absent_holds_the_feature_level_no_more() {
-    let system = System::new(0, 5);
+fn an_absent_engine_keeps_no_new_client_from_the_data() {
+    let system = System::of_feature_level(0, 5, FEATURE_LEVEL_MIN);
     system.make_pool(&[0, 1, 2, 3]);
+    let check = || {
+        system.do_task(async |_, service| {
+            service.check_feature_level().await.map_err(|error| error.to_string())
+        })
+    };
     system.stop(4, false);
-    (0..4).for_each(|rank| assert_eq!(system.install(rank, NEXT), None));
-    let refusal = system.do_task(async |_, service| service.check_feature_level().await);
-    assert_eq!((system.features().0, refusal), (FEATURE_LEVEL, Ok(())));
-    system.run(Duration::from_secs(600));
-    assert_eq!(system.features().0, NEXT);
-    assert!(system.start_as(4, FEATURE_LEVEL).is_some_and(|refusal| refusal.contains("upgrade this one")));
-    assert_eq!(system.start_as(4, NEXT), None);
+    (0..3).for_each(|rank| assert_eq!(system.install(rank, FEATURE_LEVEL), None));
+    assert!(check().is_err_and(|text| text.contains("upgrade engine 3,")));
+    assert_eq!(system.install(3, FEATURE_LEVEL), None);
+    assert_eq!(system.features().0, FEATURE_LEVEL_MIN);
+    assert_eq!((check(), system.features().0), (Ok(()), FEATURE_LEVEL));
+    assert!(
+        system.start_as(4, FEATURE_LEVEL_MIN).is_some_and(|refusal| refusal.contains("upgrade this one"))
+    );
+    assert_eq!(system.start_as(4, FEATURE_LEVEL), None);
 }
 
 /// Three engines of the last release, with a pool that has no table.
@@ -135,7 +142,7 @@ fn new_clients_tables_and_the_new_default_list_wait_for_the_last_engine() {
     };
     assert_eq!([0, 1].map(install), [None, None]);
     let (refusal, has_table, group) = state();
-    assert!(refusal.as_ref().is_err_and(|text| text.contains("upgrade and start")), "{refusal:?}");
+    assert!(refusal.as_ref().is_err_and(|text| text.contains("upgrade engine 2,")), "{refusal:?}");
     assert_eq!((has_table, group.as_str()), (false, "A:G:GROUP@:rwt"));
     assert_eq!(install(2), None);
     system.run(Duration::from_secs(5));

@@ -4,21 +4,20 @@
 //!
 //! * The system works at one feature level. Each of its running engines has that level or a higher one.
 //! * No engine serves below [`FEATURE_LEVEL_MIN`]. A leader raises a lower stored level, so each release opens the systems of all earlier ones.
-//! * The level rises further when every engine has joined with a higher one, is given up, or has long been absent. It never falls.
+//! * The level rises further when every engine has joined with a higher one, or is given up. Absent engines count only until a client needs that level.
+//! * The level never falls.
 
-use std::{rc::Rc, time::Duration};
+use std::rc::Rc;
 
 use daos_dsm::rpc::engine::{FEATURE_LEVEL_MIN, Grant, Join};
 use daos_dsm_base::refusal::Refusal;
-use daos_xstream::{Bug, Clock, Env, rpc::Status};
+use daos_xstream::{Bug, Env, rpc::Status};
 
 use super::{listed, roster::Roster};
 use crate::{pool_service::PoolService, system::register::Register};
 
 /// The refusal of an engine whose release does not fit its system. That engine ends.
 pub const MISFIT: Status = Status::BAD_PROTOCOL;
-/// An engine that has been absent for so long under one leader no longer holds the feature level back. New clients need the new level to reach any data.
-const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
 /// The feature level of a grant. Refuses one at which this engine cannot work.
 pub fn granted_level(grant: &Grant) -> Result<u32, Refusal> {
@@ -91,10 +90,13 @@ impl<E: Env> Features<E> {
 impl<E: Env> Roster<E> {
     /// Switches on each further feature level that all engines have. The session settles it.
     pub(super) fn raise_feature_level(&self) -> Result<(), Refusal> {
-        for level in self.features.feature_level()? + 1..=self.service.leadership.config.feature_level() {
-            let is_awaited =
-                self.features.engines_behind()?.into_iter().any(|rank| !self.is_long_absent(rank));
-            if is_awaited && !self.service.env.planted(Bug::EarlyFeatures) {
+        self.raise_feature_level_to(self.service.leadership.config.feature_level(), |_| true)
+    }
+
+    fn raise_feature_level_to(&self, most: u32, is_awaited: impl Fn(u32) -> bool) -> Result<(), Refusal> {
+        for level in self.features.feature_level()? + 1..=most {
+            let waits = self.features.engines_behind()?.into_iter().any(&is_awaited);
+            if waits && !self.service.env.planted(Bug::EarlyFeatures) {
                 break;
             }
             tracing::info!(level, "the engines have the new release; its features are switched on");
@@ -103,30 +105,33 @@ impl<E: Env> Roster<E> {
         Ok(())
     }
 
-    /// Refuses a client that needs a higher feature level than the system works at.
+    /// Refuses a client that needs a higher feature level than the running engines have.
+    ///
+    /// It could reach no data without that level, so the system no longer waits for absent engines. These return with the new release.
     pub fn check_level_for_client(&self, needed: u32) -> Result<(), Refusal> {
         let leadership = &self.service.leadership;
-        if needed <= leadership.config.feature_level() && leadership.has_feature_level(needed)? {
-            return Ok(());
-        }
-        let behind = self.features.engines_behind()?;
-        if behind.iter().any(|rank| self.is_unknown(*rank)) {
-            return Err(Refusal::new(Status::TRY_AGAIN, "not all engines have reported yet"));
-        }
-        let which = match needed <= leadership.config.feature_level() {
-            true => format!("engine {}", listed(&behind)),
-            false => "all engines".to_owned(),
+        let may_run =
+            |rank: u32| self.engines.borrow().contains_key(&rank) || !self.gone.borrow().contains_key(&rank);
+        let which = if needed <= leadership.config.feature_level() {
+            if !leadership.has_feature_level(needed)? {
+                self.raise_feature_level_to(needed, may_run)?;
+            }
+            if leadership.has_feature_level(needed)? {
+                return Ok(());
+            }
+            let behind =
+                Vec::from_iter(self.features.engines_behind()?.into_iter().filter(|rank| may_run(*rank)));
+            if behind.iter().all(|rank| self.life_of(*rank).is_none()) {
+                return Err(Refusal::new(Status::TRY_AGAIN, "not all engines have reported yet"));
+            }
+            format!("engine {}", listed(&behind))
+        } else {
+            "all engines".to_owned()
         };
         let text = format!(
-            "this program is newer than the system, and needs feature level {needed}; upgrade and start {which}, \
+            "this program is newer than the system, and needs feature level {needed}; upgrade {which}, \
              or use the clients of the last release until then"
         );
         Err(Refusal::new(Status::NO_SUCH_PROCEDURE, text))
-    }
-
-    fn is_long_absent(&self, rank: u32) -> bool {
-        self.gone.borrow().contains_key(&rank)
-            && !self.engines.borrow().contains_key(&rank)
-            && self.service.env.clock().now().since(self.gone_since.borrow()[&rank]) > ABSENCE_MAX
     }
 }

@@ -100,10 +100,6 @@ impl<E: Env> Membership<E> {
                 }
                 self.go_on_without(rank, has_stopped);
             }
-            if !self.roster.gone.borrow().is_empty() {
-                // After a failure the next look tries again.
-                let _ = self.roster.raise_feature_level();
-            }
         }
     }
 
@@ -116,9 +112,7 @@ impl<E: Env> Membership<E> {
             "the system goes on without engine {rank} only after the end of its lease"
         );
         self.service.reach.lose(rank);
-        if self.roster.gone.borrow_mut().insert(rank, has_stopped).is_none() {
-            self.roster.gone_since.borrow_mut().insert(rank, now);
-        }
+        self.roster.gone.borrow_mut().insert(rank, has_stopped);
         let (is_excluded, is_apart) =
             (self.roster.is_excluded(rank), self.roster.apart.borrow().contains(&rank));
         let is_noted = self.roster.chronicle.has_stopped(rank);

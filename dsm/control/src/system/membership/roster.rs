@@ -71,8 +71,6 @@ pub struct Roster<E: Env> {
     pub engines: RefCell<BTreeMap<u32, Member>>,
     /// The system goes on without them. True: they had said that they stop.
     pub gone: RefCell<BTreeMap<u32, bool>>,
-    /// When this leader has last added each engine to `gone`.
-    pub(super) gone_since: RefCell<BTreeMap<u32, Time>>,
     /// They and others do not reach each other, so they have to stay out.
     pub apart: RefCell<BTreeSet<u32>>,
     pub wishes: Wishes,
@@ -88,7 +86,6 @@ impl<E: Env> Roster<E> {
             register: register.clone(),
             engines: RefCell::default(),
             gone: RefCell::default(),
-            gone_since: RefCell::default(),
             apart: RefCell::default(),
             wishes: Wishes::default(),
             chronicle: Chronicle::new(service, register),
