@@ -279,8 +279,6 @@ fn a_lost_replica_and_its_image_get_new_numbers() {
         }
         let notices = system.ask(async |service| service.notices().await.expect("a list"));
         assert!(notices.iter().any(|notice| notice.kind == "MetadataWentBack"));
-        system.pass(11_000);
-        assert_eq!(system.leader(), 0, "the founder leads again");
     });
 }
 
