@@ -228,13 +228,16 @@ impl System {
 
     /// An administrator gives up the storage of an engine, as soon as he may. Returns how many pools have lost something.
     fn give_up(&self, lost: usize) -> u32 {
-        let others_run = (0..self.engines.len()).all(|rank| rank == lost || self.engines[rank].is_alive());
         self.do_task(async move |env, service| {
             let until = env.clock().now() + Duration::from_secs(30);
             loop {
                 match service.members_replace(lost as u32).await {
                     Ok(pools_with_losses) => return pools_with_losses,
                     Err(error) if error.status() == Status::NOT_EMPTY => {
+                        let members = service.members().await.expect("an answer").members;
+                        let others_run = members
+                            .iter()
+                            .all(|member| member.rank == lost as u32 || member.state == MemberState::Joined);
                         let poorer = service.members_replace_forced(lost as u32).await.expect("given up");
                         assert!(poorer > 0 || !others_run, "it was refused, and loses nothing: {error}");
                         return poorer;

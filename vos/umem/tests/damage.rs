@@ -280,6 +280,23 @@ fn a_torn_frame_does_not_become_whole_once_the_log_was_opened_without_it() {
     }
 }
 
+/// Persistent memory tears at 8 bytes. A crash tore a frame, and the next one the super-block of the opening. The heap stayed closed.
+#[test]
+fn a_heap_opens_after_a_torn_frame_and_then_a_torn_super_block() {
+    let (media, [.., last]) = three_frames();
+    media.with_file("pool/log", |log| log[last + 72..][..8].iter_mut().for_each(|byte| *byte ^= 0xff));
+    let (world, store) = open(&media).expect("opens without the newest frame");
+    drop(store);
+    world.kill();
+    for copy in 0..2 {
+        let media = media.copy();
+        media.with_file("pool/heap", |bytes| bytes[copy * 4096 + 40] ^= 1);
+        let (world, store) = open(&media).expect("a super-block is enough");
+        check(1, &store.heap(), 2, 2);
+        world.kill();
+    }
+}
+
 /// The story of a fuzzer's input that damaged the newest super-block and the newest frame. So the older super-block
 /// counted, which promises less. The frame seemed torn by a crash, and what had been durable was gone without a word.
 #[test]

@@ -125,6 +125,8 @@ struct Loaded<E: Env> {
     /// The blocks of the newest frame, unless a super-block vouches for it.
     claimed: Option<Claimed<E>>,
     dropped: Option<DroppedFrame>,
+    /// A part of the next frame lies at the end of the log.
+    has_remnant: bool,
 }
 
 impl<E: Env> Loaded<E> {
@@ -173,6 +175,8 @@ impl<E: Env> Loaded<E> {
             dropped: None,
         };
         replay.run_to_end(promise_may_be_lost).await?;
+        // The replay has passed over a block that cannot be read here.
+        let has_remnant = replay.has_remnant().await.unwrap_or(false);
         let Replay { dirty, lost, position, sequence, generation, frames, claimed, dropped, .. } = replay;
         let frames = frames.unwrap_or_default();
         image.unwritten = lost.into_values().collect();
@@ -199,6 +203,7 @@ impl<E: Env> Loaded<E> {
             frames,
             claimed,
             dropped,
+            has_remnant,
         })
     }
 }
@@ -283,6 +288,7 @@ pub(crate) async fn open<E: Env>(
         generation,
         claimed,
         dropped,
+        has_remnant,
         ..
     } = loaded;
     let SuperBlock { uuid, log_key, log_bytes, .. } = image.super_block;
@@ -316,6 +322,10 @@ pub(crate) async fn open<E: Env>(
     log.flush().await?;
     if let Some(claimed) = claimed {
         claimed.write_again(env).await?;
+    }
+    // Persistent memory can tear the super-block below. Beside a remnant, that would pass for the loss of a durable frame.
+    if has_remnant {
+        log.write(position, IoBuffer::zeroed(BLOCK as usize)).await.1?;
     }
     let has_claims = image.super_block.format_version >= FORMAT_VERSION_CLAIMS;
     let found = LogMark {

@@ -358,19 +358,24 @@ impl<E: Env> Replay<'_, E> {
     /// That no frame begins here that is not whole. A crash leaves one; but where a super-block is damaged that may have vouched for
     /// it, that cannot be told from the loss of what was durable.
     async fn check_remnant(&mut self) -> Result<(), StoreError> {
+        match self.has_remnant().await? {
+            true => Err(self
+                .damaged("the last frame is not whole, and a super-block is damaged that may vouch for it")),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the next frame has begun here, and no super-block has left it out.
+    pub async fn has_remnant(&mut self) -> Result<bool, StoreError> {
         if self.position + BLOCK > self.limit {
-            return Ok(());
+            return Ok(false);
         }
         let generation = self.generation_at(self.position);
         let block = self.reader.get(self.position, BLOCK).await?;
         // One that was whole and left out is none that a super-block vouches for.
         let left_out =
             FrameHeader::parse(&self.identity, block).is_some_and(|header| header.generation < generation);
-        if !left_out && FrameHeader::is_remnant(&self.identity, block, self.position, self.sequence) {
-            return Err(self
-                .damaged("the last frame is not whole, and a super-block is damaged that may vouch for it"));
-        }
-        Ok(())
+        Ok(!left_out && FrameHeader::is_remnant(&self.identity, block, self.position, self.sequence))
     }
 
     /// Whether the log may end here. A crash damages the newest frame only, because it is the only one on its way. So a
