@@ -125,7 +125,7 @@ def test_the_engine_with_the_only_metadata_loses_its_only_drive(rack):
     formatted(first)
     third.launch()
     for node in (second, third):
-        wait_until("it stays out", lambda node=node: "does not know this engine" in node.file.with_suffix(".log").read_text())
+        wait_until("it stays out", lambda node=node: "another system has answered" in node.file.with_suffix(".log").read_text())
     first.stop()
     shutil.rmtree(first.folder)
     (rack.folder / "kept").rename(first.folder)

@@ -242,7 +242,7 @@ def test_an_extension_says_when_it_has_added_nothing(cluster):
 @pytest.mark.slow
 def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder):
     cluster.start(3, size_gib=4)
-    cluster.run("dmg", "pool", "create", "--size", "900MiB", "tank")
+    cluster.run("dmg", "pool", "create", "--size", "900MiB", "--properties", "rd_fac:0,vpools_per_target:1", "tank")
     cluster.run("daos", "container", "create", "tank", "scratch")
     assert "4 engines" in refusal(cluster, "daos", "container", "create", "tank", "home", "--properties", "rd_fac:3")
     cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--properties", "rd_fac:1")
@@ -256,7 +256,7 @@ def test_a_container_and_a_class_get_more_copies_than_their_pool(cluster, folder
     cluster.run("daos", "kv", "put", "tank", "scratch", oid, "key", "value")
     assert cluster.json("daos", "object", "query", "tank", "scratch", oid)["rd_fac"] == 2
     vpools = cluster.wait_for_vpools("tank", "all are healthy", lambda vpool: vpool["state"] == "healthy")
-    assert Counter((vpool["rd_fac"], len(vpool["in_sync"])) for vpool in vpools) == {(0, 1): 6, (1, 2): 3, (2, 3): 3}
+    assert Counter((vpool["rd_fac"], len(vpool["in_sync"])) for vpool in vpools) == {(0, 1): 3, (1, 2): 3, (2, 3): 3}
     assert [(level["rd_fac"], level["data_may_fail"]) for level in safety(cluster)["levels"]] == [(1, 1), (2, 2)]
     with cluster.mounted("tank/home") as mount:
         assert 800 << 20 < shutil.disk_usage(mount).total <= 900 << 20

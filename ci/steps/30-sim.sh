@@ -102,6 +102,10 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
         sim --disks --seeds "$(extent 2 16)" --twice
         # An engine asks to stop while the others join a new leader.
         sim --disks --story old-after-shutdown --seed 468
+        # An engine is let go between two terms of its vpool.
+        sim --disks --story old-after-shutdown --seed 231
+        # A new leader stops before the primary has joined it.
+        sim --disks --story away-after-shutdown --seed 6
         for canary in $(extent "believed-row overwritten-fork" all); do sim --disks --seeds 300 --canary "$canary"; done
         ;;
     more) for first in 200 275 350 425; do sim --cluster --first "$first" --seeds 75; done | check_every_fault ;;

@@ -173,11 +173,12 @@ impl<E: Env> Loaded<E> {
             claimed: None,
             lacks_blocks: false,
             dropped: None,
+            has_remnant: false,
         };
         replay.run_to_end(promise_may_be_lost).await?;
-        // The replay has passed over a block that cannot be read here.
-        let has_remnant = replay.has_remnant().await.unwrap_or(false);
-        let Replay { dirty, lost, position, sequence, generation, frames, claimed, dropped, .. } = replay;
+        let Replay {
+            dirty, lost, position, sequence, generation, frames, claimed, dropped, has_remnant, ..
+        } = replay;
         let frames = frames.unwrap_or_default();
         image.unwritten = lost.into_values().collect();
         grow_to_header(&mut arena, &layout).map_err(|error| damaged_heap(directory, error))?;

@@ -154,6 +154,8 @@ pub(super) struct Replay<'a, E: Env> {
     pub lacks_blocks: bool,
     /// The next frame, if it has a header and is left out.
     pub dropped: Option<DroppedFrame>,
+    /// A part of the next frame lies at the end of the log.
+    pub has_remnant: bool,
 }
 
 /// Frames that were read, and are not applied yet.
@@ -173,8 +175,8 @@ impl<E: Env> Replay<'_, E> {
         loop {
             self.run().await?;
             let mut end = self.unreadable.clone().map_or(Ok(()), Err);
-            if end.is_ok() && promise_may_be_lost {
-                end = self.check_remnant().await;
+            if end.is_ok() {
+                end = self.check_remnant(promise_may_be_lost).await;
             }
             if end.is_ok() {
                 end = self.check_end(promised).await;
@@ -355,27 +357,25 @@ impl<E: Env> Replay<'_, E> {
         if position >= end { self.generation.max(generation) } else { self.generation }
     }
 
-    /// That no frame begins here that is not whole. A crash leaves one; but where a super-block is damaged that may have vouched for
+    /// Notes whether a frame begins here that is not whole. A crash leaves one; but where a super-block is damaged that may have vouched for
     /// it, that cannot be told from the loss of what was durable.
-    async fn check_remnant(&mut self) -> Result<(), StoreError> {
-        match self.has_remnant().await? {
-            true => Err(self
-                .damaged("the last frame is not whole, and a super-block is damaged that may vouch for it")),
-            false => Ok(()),
-        }
-    }
-
-    /// Whether the next frame has begun here, and no super-block has left it out.
-    pub async fn has_remnant(&mut self) -> Result<bool, StoreError> {
+    async fn check_remnant(&mut self, promise_may_be_lost: bool) -> Result<(), StoreError> {
+        self.has_remnant = false;
         if self.position + BLOCK > self.limit {
-            return Ok(false);
+            return Ok(());
         }
         let generation = self.generation_at(self.position);
-        let block = self.reader.get(self.position, BLOCK).await?;
+        let block = self.reader.get_beside_damage(self.position, BLOCK).await?;
         // One that was whole and left out is none that a super-block vouches for.
         let left_out =
             FrameHeader::parse(&self.identity, block).is_some_and(|header| header.generation < generation);
-        Ok(!left_out && FrameHeader::is_remnant(&self.identity, block, self.position, self.sequence))
+        self.has_remnant =
+            !left_out && FrameHeader::is_remnant(&self.identity, block, self.position, self.sequence);
+        if self.has_remnant && promise_may_be_lost {
+            return Err(self
+                .damaged("the last frame is not whole, and a super-block is damaged that may vouch for it"));
+        }
+        Ok(())
     }
 
     /// Whether the log may end here. A crash damages the newest frame only, because it is the only one on its way. So a

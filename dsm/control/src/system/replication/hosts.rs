@@ -77,8 +77,10 @@ impl<E: Env> Hosts<E> {
 
     /// For how long an engine has wanted to stop. In a shutdown all running engines count: none will serve, and each primary should close in order.
     pub fn stopping_for(&self, rank: u32) -> Option<Duration> {
-        let with_all = || self.roster.life_of(rank).and(self.shutdown_since());
-        Some(self.service.env.clock().now().since(self.asked_to_stop(rank).or_else(with_all)?))
+        let with_all = self.roster.life_of(rank).and(self.shutdown_since());
+        Some(
+            self.service.env.clock().now().since(self.asked_to_stop(rank).into_iter().chain(with_all).min()?),
+        )
     }
 
     fn asked_to_stop(&self, rank: u32) -> Option<Time> {

@@ -3,7 +3,10 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::hosting::VpoolName;
-use daos_dsm_base::{refusal::Refusal, replication::table::Replica};
+use daos_dsm_base::{
+    refusal::Refusal,
+    replication::table::{Replica, Row, State},
+};
 use daos_xstream::{Clock, Env, rpc::Status};
 
 use super::planner::Planner;
@@ -34,10 +37,24 @@ impl<E: Env> Planner<E> {
         self.service.leadership.leads_still().await
     }
 
+    /// Whether a vpool without a primary is on its way from a stopping engine to one that stays.
+    fn is_handed_over(&self, row: &Row) -> bool {
+        let former = row
+            .replicas
+            .iter()
+            .filter(|replica| replica.state == State::Former && self.hosts.has_run(replica));
+        let mut stops = former.map(|replica| self.hosts.stopping_for(replica.engine).is_some());
+        stops.clone().any(|stops| stops) && stops.any(|stops| !stops)
+    }
+
     fn need_stopping_engines(&self) -> bool {
         self.service.pools.with_table().iter().any(|pool| {
             (0..).zip(&pool.tables.borrow().rows).any(|(ordinal, row)| {
-                let Some(primary) = row.primary() else { return false };
+                let Some(primary) = row.primary() else { return self.is_handed_over(row) };
+                // It has not joined this leader yet, and has to close in order while there is a majority.
+                if self.hosts.is_shutting_down() && self.roster.is_unknown(primary.engine) {
+                    return true;
+                }
                 let progress = self.tracker.progress(VpoolName { pool: pool.uuid, ordinal });
                 let is_needed = |replica: &Replica| {
                     let is_told = progress.told.is_some_and(|told| told.revision >= replica.number);
