@@ -104,6 +104,8 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
         sim --disks --story old-after-shutdown --seed 468
         # An engine is let go between two terms of its vpool.
         sim --disks --story old-after-shutdown --seed 231
+        # A leader resigns to stop, and must not join the next one.
+        sim --disks --story old-after-shutdown --seed 459
         # A new leader stops before the primary has joined it.
         sim --disks --story away-after-shutdown --seed 6
         for canary in $(extent "believed-row overwritten-fork" all); do sim --disks --seeds 300 --canary "$canary"; done

@@ -309,6 +309,7 @@ impl<E: Env> Links<E> {
             }
             let mut asked = clock.now();
             let joined = match own.unreached().await {
+                _ if self.is_leaving.get() => Err(Status::SHUTTING_DOWN.into()),
                 Ok(unreached) => {
                     asked = clock.now();
                     let (epoch_us, revoked_us) = (host.time_us(), self.revocations.newest_us());

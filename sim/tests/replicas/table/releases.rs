@@ -98,7 +98,7 @@ fn an_absent_engine_keeps_no_new_client_from_the_data() {
     };
     system.stop(4, false);
     (0..3).for_each(|rank| assert_eq!(system.install(rank, FEATURE_LEVEL), None));
-    assert!(check().is_err_and(|text| text.contains("upgrade engine 3,")));
+    assert!(check().is_err_and(|text| text.contains("needs feature level 4")));
     assert_eq!(system.install(3, FEATURE_LEVEL), None);
     assert_eq!(system.features().0, FEATURE_LEVEL_MIN);
     assert_eq!((check(), system.features().0), (Ok(()), FEATURE_LEVEL));
@@ -142,7 +142,7 @@ fn new_clients_tables_and_the_new_default_list_wait_for_the_last_engine() {
     };
     assert_eq!([0, 1].map(install), [None, None]);
     let (refusal, has_table, group) = state();
-    assert!(refusal.as_ref().is_err_and(|text| text.contains("upgrade engine 2,")), "{refusal:?}");
+    assert!(refusal.as_ref().is_err_and(|text| text.contains("needs feature level 4")), "{refusal:?}");
     assert_eq!((has_table, group.as_str()), (false, "A:G:GROUP@:rwt"));
     assert_eq!(install(2), None);
     system.run(Duration::from_secs(5));

@@ -74,6 +74,8 @@ impl<E: Env> Links<E> {
                 && has_vpools
                 && is_let_go
             {
+                // The next leader would count on this engine if it joined, and begin a resync to it.
+                self.is_leaving.set(true);
                 // Clients need a leader to find the new primaries.
                 session.resign();
                 let _ = timeout(clock, clock.now() + RESIGN_MAX, session.over()).await;
