@@ -8,11 +8,11 @@ from trees import contents, make_tree
 
 
 def verify(system, *arguments):
-    """The response. The exit code has to agree with it."""
+    """The response. Exit code and status have to agree with it."""
     done = system.run("daos", "-j", "filesystem", "verify", *arguments, check=False)
     response = json.loads(done.stdout)["response"]
     assert response is not None, done.stdout
-    assert done.returncode == (1 if response["unreadable"] else 0)
+    assert (done.returncode, json.loads(done.stdout)["status"]) == ((1, 5) if response["unreadable"] else (0, 0))
     return response
 
 

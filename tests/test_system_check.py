@@ -1,5 +1,6 @@
 """`dmg system check` fails exactly when something needs an operator, and does not wait for a frozen engine."""
 
+import json
 import os
 import re
 import resource
@@ -22,6 +23,15 @@ def check(system, *options):
 
 def await_fit(system):
     wait_until("nothing is wrong", lambda: "wrong   " not in check(system), 60)
+
+
+def test_a_check_that_finds_a_fault_has_a_status(engine):
+    command = ("dmg", "-j", "system", "check", "--config", "/absent")
+    assert json.loads(engine.run(*command).stdout)["status"] == 0
+    engine.stop()
+    done = engine.run(*command, check=False)
+    answer = json.loads(done.stdout)
+    assert (done.returncode, answer["status"], answer["response"]["is_fit"]) == (1, 5, False) and answer["error"]
 
 
 def test_each_alert_has_a_rule():

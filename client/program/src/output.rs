@@ -239,7 +239,7 @@ pub fn finish(program: &str, json: bool, outcome: Result<Answer, Failure>) -> Ex
     ExitCode::FAILURE
 }
 
-/// Prints both the answer and the failure of a command that has done only a part of its work. The exit code is 1.
+/// Prints both the answer and the failure of a command that has done only a part of its work, or has found faults. The exit code is 1.
 pub fn finish_partly(program: &str, json: bool, answer: Answer, failure: Failure) -> ExitCode {
     let Failure { status, message, .. } = &failure;
     if json {

@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use daos::{Capabilities, Client, Container, OpenOptions, Pool};
-use daos_program::output::{Answer, Failure, finish, parse};
+use daos_program::output::{Answer, Failure, finish, finish_partly, parse};
 
 use self::{
     arguments::{Command, ContainerCommand, ContainerPath, Daos, FilesystemCommand, PoolCommand},
@@ -45,10 +45,15 @@ pub fn main() -> ExitCode {
         return finish("daos", json, agent::run(&arguments.system, agent));
     }
     if let Command::Filesystem(FilesystemCommand::Verify(tree)) = &arguments.command {
-        let outcome = verify::run(&arguments.system, tree);
-        let is_readable = matches!(outcome, Ok((_, true)));
-        let printed = finish("daos", json, outcome.map(|(answer, _)| answer));
-        return if is_readable { printed } else { ExitCode::FAILURE };
+        return match verify::run(&arguments.system, tree) {
+            Ok((answer, false)) => finish_partly(
+                "daos",
+                json,
+                answer,
+                Failure::new(5, "not all can be read; the report names it"),
+            ),
+            outcome => finish("daos", json, outcome.map(|(answer, _)| answer)),
+        };
     }
     if let Command::Filesystem(FilesystemCommand::Accounting(command)) = &arguments.command {
         return finish("daos", json, accounting::run(&arguments.system, command));

@@ -35,9 +35,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// Engines, or pools, that are asked at a time.
 const AT_ONCE: usize = 64;
 
-/// Looks at this machine, if it has an engine, and at the system, if one is reached. Also says whether nothing is wrong.
+/// Looks at this machine, if it has an engine, and at the system, if one is reached. `is_fit` in the response says whether nothing is wrong.
 #[expect(clippy::disallowed_methods, reason = "the time begins before there is a client")]
-pub fn run(arguments: &SystemArguments, config: &Path) -> (Answer, bool) {
+pub fn run(arguments: &SystemArguments, config: &Path) -> Answer {
     let begun = Instant::now();
     let left = || TIME_MAX.saturating_sub(begun.elapsed());
     let ((sender, machine), file) = (mpsc::channel(), config.to_owned());
@@ -68,7 +68,7 @@ pub fn run(arguments: &SystemArguments, config: &Path) -> (Answer, bool) {
     let findings: Vec<_> = lines.iter().filter_map(|line| line.split_once(' ')).collect();
     let findings = findings.iter().map(|(level, text)| json!({ "level": level, "text": text.trim_start() }));
     let response = json!({ "findings": findings.collect::<Vec<_>>(), "is_fit": is_fit });
-    (Answer::new(response, lines.join("\n")), is_fit)
+    Answer::new(response, lines.join("\n"))
 }
 
 /// The findings about one pool that need an administrator. Other users are told none.

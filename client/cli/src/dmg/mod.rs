@@ -27,7 +27,7 @@ use std::{process::ExitCode, time::Duration};
 use clap::CommandFactory;
 use daos::{Client, MemberState, PoolSize, PoolSpec, Redundancy};
 use daos_program::{
-    output::{Answer, Failure, finish, parse},
+    output::{Answer, Failure, finish, finish_partly, parse},
     system::{Connected, TIMEOUT},
 };
 use daos_types::show_size;
@@ -65,11 +65,7 @@ pub fn main() -> ExitCode {
         Command::System(SystemCommand::Init(init)) => init::run(&init, json),
         Command::Storage(StorageCommand::Scan) => Ok(scan::storage()),
         Command::Network(NetworkCommand::Scan) => scan::network(),
-        Command::System(SystemCommand::Check { config }) => {
-            let (answer, is_fit) = check::run(&arguments.system, &config);
-            let printed = finish("dmg", json, Ok(answer));
-            return if is_fit { printed } else { ExitCode::FAILURE };
-        }
+        Command::System(SystemCommand::Check { config }) => Ok(check::run(&arguments.system, &config)),
         Command::Support(SupportCommand::CollectLog(work)) => support::collect(&arguments.system, &work),
         Command::Storage(StorageCommand::Format { force }) => format::run(&arguments.system, force),
         Command::System(SystemCommand::Stop(ref engines)) if engines.ranks.is_empty() => {
@@ -88,9 +84,12 @@ pub fn main() -> ExitCode {
         command => arguments.system.connect().and_then(|client| client.block_on(run(&client, command))),
     };
     // A test that has found faults prints its findings, and fails.
-    let has_faults = outcome.as_ref().is_ok_and(|answer| answer.response["is_fit"] == false);
-    let printed = finish("dmg", json, outcome);
-    if has_faults { ExitCode::FAILURE } else { printed }
+    match outcome {
+        Ok(answer) if answer.response["is_fit"] == false => {
+            finish_partly("dmg", json, answer, Failure::new(5, "faults were found; the findings name them"))
+        }
+        outcome => finish("dmg", json, outcome),
+    }
 }
 
 async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
