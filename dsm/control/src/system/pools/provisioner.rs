@@ -81,8 +81,10 @@ impl<E: Env> Provisioner<E> {
         }
         let targets = self.roster.targets_on(&request.ranks)?;
         if targets.is_empty() {
-            return Err(match self.roster.engines.borrow().is_empty() {
-                true => Refusal::new(Status::TRY_AGAIN, "no engine has joined the new leader yet"),
+            let engines = self.roster.engines.borrow();
+            let is_coming = engines.keys().any(|rank| !self.roster.wishes.of(*rank).is_drained);
+            return Err(match engines.is_empty() || is_coming {
+                true => Refusal::new(Status::TRY_AGAIN, "the engines are still joining their leader"),
                 false => {
                     Refusal::new(Status::NO_SPACE, "all running engines are drained; see dmg system query")
                 }
