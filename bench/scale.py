@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Draws what systems of many engines cost: sim --scale 100,1000,3000 --json | bench/scale.py >docs/scale.svg"""
+"""Draws what systems of many engines cost: sim --scale 100,300,1000 --rd-fac 1 --json | bench/scale.py >docs/scale.svg"""
 import json, math, sys
 
 WIDTH, HEIGHT, LEFT, RIGHT, TOP, BOTTOM = 640, 360, 60, 170, 24, 44

@@ -43,6 +43,8 @@ const VPOOLS: u8 = 4;
 const MANY: usize = 65;
 /// For how long heartbeats are counted.
 const WATCHED: Duration = Duration::from_secs(4);
+/// How long the loss of an engine may take.
+const LOSS_MAX: Duration = Duration::from_secs(60);
 
 /// What something has cost, beside heartbeats.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -84,7 +86,7 @@ pub struct Costs {
     pub quota: Cost,
     /// To count the pool's space.
     pub space: Cost,
-    /// From the death of an engine until all others know of it; with copies, until others serve its vpools.
+    /// From the death of an engine until others serve its vpools. Without copies: until a client that asks each second knows of it.
     pub loss: Cost,
 }
 
@@ -120,8 +122,6 @@ struct Hollow {
 struct Heard {
     /// Its incarnation.
     life: Cell<Uuid>,
-    /// The newest version of the map.
-    map_version: Cell<u32>,
     /// How many primaries it has begun to serve.
     primaries: Cell<u32>,
     /// How many heartbeats it has sent, and answers to them it has got.
@@ -163,10 +163,6 @@ impl Service<SimEnv> for Hollow {
 
 fn answer(order: &Order, heard: &Heard) -> Answer {
     match order {
-        Order::MapVersion { version, .. } => {
-            heard.map_version.update(|known| known.max(*version));
-            Answer::Done
-        }
         Order::Hosted { order: HostOrder::Pass(order), .. } => answer(order, heard),
         Order::Hosted { order: HostOrder::Marked(order) | HostOrder::WithPolicy(order, _), vpool, term } => {
             answer(&Order::Hosted { order: (**order).clone(), vpool: *vpool, term: *term }, heard)
@@ -429,21 +425,27 @@ pub fn measure_with_copies(engines: usize, rd_fac: u8) -> Result<Costs, Stopped>
     let (wide_use, wide_close) = system.measure_use(handle, MANY)?;
     let lost = engines as u32 - 1;
     system.nodes[lost as usize].kill(Loss::Power);
+    let state = || {
+        let used = pool.clone();
+        let map = system.sim.block_on(&system.client, |_| async move { used.refresh_map().await })?;
+        Ok(map.expect("a map").target(TargetId { rank: lost, index: 0 }).map(|target| target.state))
+    };
     let loss = system.measure(|| {
-        let before = pool.map().version();
+        if rd_fac == 0 {
+            // No engine takes over, so only the map changes.
+            let end = system.sim.elapsed() + LOSS_MAX;
+            while state()? != Some(TargetState::Down) && system.sim.elapsed() < end {
+                system.sim.run_for(Duration::from_secs(1))?;
+            }
+            return Ok(());
+        }
         let others = &system.known[..system.known.len() - 1];
         let served = || others.iter().map(|heard| heard.primaries.get()).sum::<u32>();
         let all_served = served() + u32::from(VPOOLS);
-        system.sim.run_until(Duration::from_secs(60), || match rd_fac {
-            0 => others.iter().all(|heard| heard.map_version.get() > before),
-            _ => served() >= all_served,
-        })
+        system.sim.run_until(LOSS_MAX, || served() >= all_served)
     })?;
-    let used = pool.clone();
-    let map = system.sim.block_on(&system.client, |_| async move { used.refresh_map().await })?;
-    let state = map.expect("a map").target(TargetId { rank: lost, index: 0 }).map(|target| target.state);
     let expected = if rd_fac == 0 { TargetState::Down } else { TargetState::UpIn };
-    assert_eq!(state, Some(expected), "the map says who is gone, and what others serve");
+    assert_eq!(state()?, Some(expected), "the map says who is gone, and what others serve");
     Ok(Costs {
         engines,
         heartbeats: system.idle,
