@@ -120,7 +120,7 @@ pack daos-server "libfabric1, libpmem1, passwd, daos-client (= $version)" "DAOS 
  It serves pools, containers, objects and files from this machine's memory and disks."
 
 programs daos-client daos dmg dfuse
-document daos-client docs/files.md docs/jobs.md docs/bandwidth.md docs/homes.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md docs/upgrading.md
+document daos-client docs/files.md docs/jobs.md docs/bandwidth.md docs/homes.md docs/space.md docs/accounting.md docs/backup.md docs/scripting.md docs/c-interface.md docs/glossary.md docs/upgrading.md
 install -D -m 644 "$built/libdaos_capi.so" "$folder/daos-client/$libraries/libdaos.so.2"
 strip --strip-debug "$folder/daos-client/$libraries/libdaos.so.2"
 install -D -m 644 -t "$folder/daos-client/lib/systemd/system" engine/package/dfuse@.service engine/package/daos-mirror@.service \
