@@ -1,4 +1,7 @@
-"""The commands of docs/sharing.md, and what its users can do afterwards. Accounts and mounts exist only in a namespace of the test."""
+"""The commands of docs/sharing.md and a home of docs/homes.md, and what their users can do afterwards.
+
+Accounts and mounts exist only in a namespace of the test.
+"""
 
 import re
 import shlex
@@ -90,11 +93,26 @@ def ways_into(container, mount):
     ]
 
 
+def blocks_of(page):
+    """The blocks of commands on a page, each after the comment that leaves it out, if it has one."""
+    text = (REPOSITORY / "docs" / page).read_text()
+    return re.findall(r"^(<!-- not run: [^\n]*\n)?```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+
+
+def home_of_alice():
+    """The recipe for a home, in the pool `tank` and without autofs."""
+    [recipe] = [commands for _, commands in blocks_of("homes.md") if "overwrite-acl" in commands]
+    return f"""user=alice
+        {recipe.replace("homes", "tank")}
+        mkdir /home/alice
+        dfuse --multi-user tank/alice /home/alice
+        daos container set-prop tank alice --properties s3:on"""
+
+
 @pytest.mark.slow
 def test_the_page_keeps_users_apart(site):
-    page = (REPOSITORY / "docs/sharing.md").read_text()
-    blocks = re.findall(r"^(<!-- not run: [^\n]*\n)?```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
-    typed = site.run("root", "".join(commands for is_left_out, commands in blocks if not is_left_out))
+    page = "".join(commands for is_left_out, commands in blocks_of("sharing.md") if not is_left_out)
+    typed = site.run("root", page + home_of_alice())
     assert "dfuse" not in typed.stderr
     assert "50.0 MiB" in site.run("bob", "daos filesystem quota /srv/scratch").stdout
 
