@@ -11,7 +11,7 @@ fuzz_target!(|body: &[u8]| {
         let data: usize = records.iter().map(|record| record.data.len()).sum();
         assert!(data <= body.len());
     }
-    let _ = (QueryReply::parse(body), Granted::parse(body));
+    let _ = (QueryReply::parse(body), QueryReply::parse_with_time(body), Granted::parse(body));
     use EnumerateKind::{Akeys, Dkeys, Extents, Keys, Objects};
     for kind in [Keys, Dkeys, Akeys, Objects, Extents] {
         let mut entries = 0usize;

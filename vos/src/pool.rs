@@ -408,6 +408,11 @@ impl<E: Env> Pool<E> {
         self.0.store.persisted(sealed).await.map_err(not_persisted)
     }
 
+    /// Waits until the flush of a later change has persisted `sealed`. Starts no flush, so it may never return.
+    pub async fn carried(&self, sealed: Sealed) {
+        self.0.store.carried(sealed).await;
+    }
+
     /// Whether `sealed`, and every change before it, is known to survive any crash. Costs nothing.
     #[inline]
     pub fn is_persisted(&self, sealed: Sealed) -> bool {

@@ -113,6 +113,8 @@ pub mod flags {
     pub const SOLE: u16 = ARMS | UNREAD | ENDS_USE;
     /// Query: also tell the [width](super::QueryReply::width) of the array.
     pub const WIDTH: u16 = 1 << 15;
+    /// Query: the reply ends with the time of the array's newest change. It shares its bit with [`DURABLE`], which no query has.
+    pub const TIME: u16 = 1;
 }
 
 /// The fixed part of update, fetch, punch and query.
@@ -193,6 +195,7 @@ pub enum RecordKind {
     /// A condition of the change: the key holds nothing, in the newest state.
     Free,
     /// A condition of the change: the key holds nothing, or a value that begins with a number not above the offset (8 bytes, little-endian).
+    /// Of an array: it has no data from the offset on.
     AtMost,
     /// A condition of the change: the document holds nothing but below the distribution key of this change.
     Empty,
@@ -200,6 +203,11 @@ pub enum RecordKind {
     Unused,
     /// The caller uses the object from now on, as the user whose number is the offset. Only in a transaction of one target.
     Used,
+    /// Like [`Used`](Self::Used), and the use is on media with the change. Only in a part for the vpool that leads the transaction.
+    Writes,
+    /// A condition of the change: no append but that of the number in the offset has the turn of the dkey. With length 1 this append
+    /// keeps the turn, and with 0 it leaves it.
+    Appends,
     /// What is to be known of an object in use: its data begins with so many bytes for its users as the offset says. The
     /// rest are parts of a transaction: what to remove once nobody uses it.
     Note,
@@ -208,12 +216,12 @@ pub enum RecordKind {
 impl RecordKind {
     /// Whether it changes nothing that is stored, and only says when the others may.
     pub fn is_condition(self) -> bool {
-        matches!(self, Self::Holds | Self::Free | Self::AtMost | Self::Empty | Self::Unused | Self::Used)
+        !matches!(self, Self::Value | Self::Extent | Self::Punch | Self::PunchExtent | Self::Note)
     }
 
     /// Whether it is a condition of what is stored.
     pub fn is_about_data(self) -> bool {
-        self.is_condition() && !matches!(self, Self::Unused | Self::Used)
+        matches!(self, Self::Holds | Self::Free | Self::AtMost | Self::Empty)
     }
 
     pub(crate) fn to_wire(self) -> u8 {
@@ -229,6 +237,8 @@ impl RecordKind {
             Self::Note => 9,
             Self::Used => 10,
             Self::AtMost => 11,
+            Self::Writes => 12,
+            Self::Appends => 13,
         }
     }
 
@@ -246,6 +256,8 @@ impl RecordKind {
             9 => Self::Note,
             10 => Self::Used,
             11 => Self::AtMost,
+            12 => Self::Writes,
+            13 => Self::Appends,
             _ => return None,
         })
     }
@@ -378,7 +390,7 @@ impl<'a> ObjectRequest<'a> {
                     | flags::GATHERED
             }
             Procedure::Note => flags::LAST_WINS | flags::GATHERED,
-            Procedure::Query => flags::NEWEST | flags::WIDTH,
+            Procedure::Query => flags::NEWEST | flags::WIDTH | flags::TIME,
         };
         if flags & !allowed != 0 {
             return Err(Malformed("a flag that does not belong there"));
@@ -426,7 +438,10 @@ impl<'a> ObjectRequest<'a> {
     }
 
     fn check_records(&self, procedure: Procedure) -> Result<Totals, Malformed> {
-        use RecordKind::{AtMost, Empty, Extent, Free, Holds, Note, Punch, PunchExtent, Unused, Used, Value};
+        use RecordKind::{
+            Appends, AtMost, Empty, Extent, Free, Holds, Note, Punch, PunchExtent, Unused, Used, Value,
+            Writes,
+        };
         let object_type = self.object.object_type();
         let chunk_bytes = u64::from(self.header.chunk_bytes.get());
         let mut totals = Totals::default();
@@ -442,9 +457,9 @@ impl<'a> ObjectRequest<'a> {
                 Procedure::Query => kind == Extent,
             };
             let fits_object = match object_type {
-                _ if matches!(kind, Unused | Used | Note) => true,
+                _ if matches!(kind, Unused | Used | Writes | Note) => true,
                 ObjectType::KeyValue => matches!(kind, Value | Punch | Holds | Free | AtMost),
-                ObjectType::Array => matches!(kind, Extent | PunchExtent),
+                ObjectType::Array => matches!(kind, Extent | PunchExtent | AtMost),
                 ObjectType::Document => true,
             };
             if !fits_procedure || !fits_object {
@@ -480,9 +495,12 @@ impl<'a> ObjectRequest<'a> {
                 }
                 Empty if offset == 0 && length == 0 && key_length == 0 => 0,
                 Unused if length == 0 && key_length == 0 => 0,
-                Used if offset != 0 && length == 0 && key_length == 0 => 0,
+                Used | Writes if offset != 0 && length == 0 && key_length == 0 => 0,
+                Appends if length <= 1 && key_length == 0 => 0,
                 Note if offset <= length && key_length == 0 && !self.is_bulk() => 0,
-                Unused | Used | Note => return Err(Malformed("a record of a use that makes no sense")),
+                Unused | Used | Writes | Appends | Note => {
+                    return Err(Malformed("a record of a use that makes no sense"));
+                }
                 Punch | Free if offset == 0 && length == 0 => 0,
                 AtMost if length == 0 => 0,
                 AtMost => return Err(Malformed("a length where none belongs")),

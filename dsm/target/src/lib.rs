@@ -83,6 +83,7 @@ pub use hooks::{
     uses::{Caps, Chore, OpenFileLimits, OpenVpool, Reservation, UseHost, UseModule, UseTable, Uses},
 };
 pub use hosting::{Host, HostSetup, Orders, StartHost, start};
+pub use object::in_use::UNSTORED_END;
 pub use object::{Failed, UNSETTLED_WIDTH, check_awaited};
 pub use orders::{counts::OrderCounts, peers::Peers};
 pub use shared::Ask;

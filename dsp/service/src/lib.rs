@@ -10,6 +10,7 @@ mod open_files;
 pub use leases::{BROKEN_PROMISE, ENDLESS_PROMISES, FORGOTTEN_PROMISES, LEASED_PROMISE};
 pub use open_files::{
     EARLY_WIDTH_REMOVAL, NARROW_REMOVAL, OVERTAKEN_OPEN, UNNOTICED_USE, UNREAD_NOTES, UNSTORED_NOTE,
+    UNSTORED_WRITER, UNTAKEN_TURN,
 };
 
 /// Has every vpool of this xstream grant leases and keep track of open files. To be called before its services start.

@@ -116,6 +116,9 @@ fn copy<'a>(arena: &'a Bump, step: &Step<'_>) -> Step<'a> {
         Condition::Empty => Condition::Empty,
         Condition::Unused(but) => Condition::Unused(but),
         Condition::Used(user) => Condition::Used(user),
+        Condition::Writes(user) => Condition::Writes(user),
+        Condition::EndsBy(end) => Condition::EndsBy(end),
+        Condition::Appends(number, goes_on) => Condition::Appends(number, goes_on),
     };
     let change = match step.change {
         Change::Nothing => Change::Nothing,

@@ -20,7 +20,7 @@ use daos_types::{Epoch, KeyOrder, ObjectClass, ObjectId, ObjectType};
 use daos_xstream::{Bug, Class, Clock, Env, IoBuffer, Spawn, Time, boxed};
 use uuid::Uuid;
 
-use self::steps::{condition, parts_of};
+use self::steps::condition;
 use super::{
     ArrayEnd, Change, Condition, ContainerEpochs, DsrError, EnumeratePage, Enumeration, Extent, ExtentKind,
     Fetched, Listing, ObjectQuery, Punch, Record, Step, TargetObjects, all, object::Object, room::Room,
@@ -473,15 +473,11 @@ impl<E: Env> TargetObjects for Container<E> {
     }
 
     async fn transact(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
-        let Some(leader) = self.leader_of(steps) else { return Ok(()) };
-        self.check_parts(steps)?;
-        Ok(self.objects.transact(leader, parts_of(steps, false)).await?)
+        self.commit_steps(steps, false, &[]).await
     }
 
     async fn transact_adding(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
-        let Some(leader) = self.leader_of(steps) else { return Ok(()) };
-        self.check_parts(steps)?;
-        Ok(self.objects.transact(leader, parts_of(steps, true)).await?)
+        self.commit_steps(steps, true, &[]).await
     }
 
     async fn change(&self, step: Step<'_>) -> Result<(), DsrError> {
@@ -512,6 +508,10 @@ impl<E: Env> TargetObjects for Container<E> {
         Ok(self.objects.open_entry(at, dkey, akeys, open).await?)
     }
 
+    fn is_copy(&self) -> bool {
+        self.handle().is_copy()
+    }
+
     fn moment(&self) -> Time {
         self.objects.env().clock().recent()
     }
@@ -521,9 +521,7 @@ impl<E: Env> TargetObjects for Container<E> {
     }
 
     async fn transact_sole(&self, steps: &[Step<'_>], sole: &[u16]) -> Result<(), DsrError> {
-        let Some(leader) = self.leader_of(steps) else { return Ok(()) };
-        self.check_parts(steps)?;
-        Ok(self.objects.transact_sole(leader, parts_of(steps, false), sole).await?)
+        self.commit_steps(steps, false, sole).await
     }
 
     async fn end_uses(&self, at: ObjectAddress, uses: &[(ObjectId, u64)]) -> Result<(), DsrError> {
@@ -567,17 +565,15 @@ impl<E: Env> TargetObjects for Container<E> {
         epoch: Epoch,
         with_width: bool,
     ) -> Result<(ArrayEnd, Option<u32>), DsrError> {
-        let reply = match with_width {
-            true => self.objects.query_with_width(at, epoch).await?,
-            false => self.objects.query(at, epoch, None).await?,
-        };
+        let (reply, written_at_ms) = self.objects.query_end(at, epoch, with_width).await?;
         // The engine's clock may run faster than this one.
         let (now, uncut_for) = (self.objects.env().clock().now(), reply.uncut_for() / 2);
         let uncut_since = match uncut_for.is_zero() {
             true => Time::NEVER,
             false => Time(now.0.saturating_sub(uncut_for.as_nanos() as u64)),
         };
-        Ok((ArrayEnd { size: reply.end(), uncut_since }, reply.width()))
+        let written_at = written_at_ms.saturating_mul(1_000_000);
+        Ok((ArrayEnd { size: reply.end(), uncut_since, written_at }, reply.width()))
     }
 
     async fn refresh_map(&self) -> Result<(), DsrError> {

@@ -89,6 +89,13 @@ pub enum Condition<'a> {
     Unused(u64),
     /// The caller uses the object from now on, as the user of this number. Only if one target serves all steps.
     Used(u64),
+    /// Like [`Used`](Self::Used), and no crash forgets the use once the transaction is made. It may begin although the transaction is
+    /// refused. Only in the last step, which has nothing else.
+    Writes(u64),
+    /// The shard of an array has no data from this offset on.
+    EndsBy(u64),
+    /// No append but that of this number has the turn of the dkey. With `true` this one keeps the turn for its next transaction.
+    Appends(u64, bool),
 }
 
 /// What a step of a transaction does.
@@ -168,12 +175,18 @@ pub struct ArrayEnd {
     pub size: u64,
     /// From this [moment](TargetObjects::moment) until they were asked, the shards were not punched.
     pub uncut_since: Time,
+    /// When the shards were changed last, in nanoseconds since 1970. 0 unless the present of a timed container was asked for.
+    pub written_at: u64,
 }
 
 impl ArrayEnd {
     /// The end of the shards of both.
     pub(crate) fn with(self, other: Self) -> Self {
-        Self { size: self.size.max(other.size), uncut_since: self.uncut_since.max(other.uncut_since) }
+        Self {
+            size: self.size.max(other.size),
+            uncut_since: self.uncut_since.max(other.uncut_since),
+            written_at: self.written_at.max(other.written_at),
+        }
     }
 }
 
@@ -226,6 +239,12 @@ pub trait TargetObjects: Clone + 'static {
     /// Most steps of a transaction, and of the removal in a note.
     fn parts_max(&self) -> usize {
         TRANSACT_PARTS_MAX
+    }
+
+    /// Whether the container is a received one, whose state moves from snapshot to snapshot.
+    #[doc(hidden)]
+    fn is_copy(&self) -> bool {
+        false
     }
 
     /// Whether the simulator has planted this bug.
@@ -446,7 +465,12 @@ pub trait TargetObjects: Clone + 'static {
         epoch: Epoch,
         _with_width: bool,
     ) -> impl Future<Output = Result<(ArrayEnd, Option<u32>), DsrError>> {
-        async move { Ok((ArrayEnd { size: self.query(at, epoch).await?.size, uncut_since: Time::NEVER }, None)) }
+        async move {
+            Ok((
+                ArrayEnd { size: self.query(at, epoch).await?.size, uncut_since: Time::NEVER, written_at: 0 },
+                None,
+            ))
+        }
     }
 
     /// Asks for the newest pool map: the pool may have grown.

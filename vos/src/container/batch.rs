@@ -9,7 +9,7 @@ use crate::{
     Anchor, Conflict, Error, FetchRequest, Fetched, Punch, Update, ValueRef,
     blocks::Pins,
     editor::Editor,
-    extents::Scratch,
+    extents::{EndSearch, Scratch},
     past::Past,
     read::View,
     write::{self, Terms},
@@ -82,6 +82,11 @@ impl Batch<'_, '_, '_> {
     ) -> Result<(), Error> {
         let mut scratch = self.scratch.borrow_mut();
         self.view_at(epoch)?.keys(object, None, epoch, anchor, limit, &mut scratch, &mut |key| visit(key))
+    }
+
+    /// As [`Container::array_end`](super::Container::array_end) for an array object, with the changes of this transaction.
+    pub fn array_end(&self, object: ObjectId, search: &mut EndSearch) -> Result<Option<u64>, Error> {
+        self.view_at(Epoch::MAX)?.array_end(object, None, Epoch::MAX, search, &mut self.scratch.borrow_mut())
     }
 
     fn view_at(&self, epoch: Epoch) -> Result<View<'_>, Error> {

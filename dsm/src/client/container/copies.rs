@@ -85,6 +85,11 @@ impl<E: Env> ContainerHandle<E> {
         self.0.view.get() != View::Present
     }
 
+    /// Whether it read a copy when it asked last.
+    pub fn is_copy(&self) -> bool {
+        matches!(self.0.view.get(), View::Copy(..))
+    }
+
     /// The snapshot that it reads, if it reads a copy.
     pub async fn shown(&self) -> Result<Option<Epoch>, DsmError> {
         if self.shown_now().is_none() {

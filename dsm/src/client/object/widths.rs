@@ -1,4 +1,4 @@
-//! The query that brings the width of an array.
+//! The query for the end of an array, which can bring its width.
 
 use daos_types::Epoch;
 use daos_xstream::{Env, boxed};
@@ -10,10 +10,17 @@ use crate::rpc::{
 };
 
 impl<E: Env> ObjectIo<E> {
-    /// A [query](Self::query) of the first shard of an array. It brings the array's [width](QueryReply::width).
+    /// A [query](Self::query) of an array's shard, and [when that was changed last](QueryReply::parse_with_time).
+    /// The first shard can answer `with_width`: see [`QueryReply::width`].
     #[boxed]
-    pub async fn query_with_width(&self, at: ObjectAddress, epoch: Epoch) -> Result<QueryReply, DsmError> {
-        let encode = |body: &mut Vec<u8>, _| encode_flagged_query(body, at.object, epoch, flags::WIDTH);
-        Ok(QueryReply::parse(self.exchange(at, procedure::QUERY, None, &encode).await.1?.body())?)
+    pub async fn query_end(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        with_width: bool,
+    ) -> Result<(QueryReply, u64), DsmError> {
+        let flags = flags::TIME | if with_width { flags::WIDTH } else { 0 };
+        let encode = |body: &mut Vec<u8>, _| encode_flagged_query(body, at.object, epoch, flags);
+        Ok(QueryReply::parse_with_time(self.exchange(at, procedure::QUERY, None, &encode).await.1?.body())?)
     }
 }

@@ -55,6 +55,7 @@ pub enum UpdateRecord<'a> {
         key: &'a [u8],
     },
     /// A condition of the change: the key holds nothing now, or a value that begins with a number not above this one.
+    /// An array has no data from this offset on.
     AtMost {
         /// Key of a KV, akey of a document.
         key: &'a [u8],
@@ -72,6 +73,18 @@ pub enum UpdateRecord<'a> {
     Used {
         /// The number of the user: random, not 0.
         user: u64,
+    },
+    /// Like [`Used`](Self::Used), and the use is on media with the change. Only in a part for the vpool that leads a transaction.
+    Writes {
+        /// The number of the user: random, not 0.
+        user: u64,
+    },
+    /// A condition of the change: no other append has the turn of the document's dkey.
+    Appends {
+        /// Names an append of several transactions; 0 for one of a single transaction.
+        number: u64,
+        /// A further transaction follows, and the append keeps the turn for it.
+        goes_on: bool,
     },
     /// What is to be known of an object in use. Only in a transaction.
     Note(Note<'a>),
@@ -97,7 +110,9 @@ impl<'a> UpdateRecord<'a> {
             | Self::AtMost { .. }
             | Self::Empty
             | Self::Unused { .. }
-            | Self::Used { .. } => &[],
+            | Self::Used { .. }
+            | Self::Writes { .. }
+            | Self::Appends { .. } => &[],
         }
     }
 
@@ -114,6 +129,8 @@ impl<'a> UpdateRecord<'a> {
             Self::Empty => (RecordKind::Empty, &[], 0, 0),
             Self::Unused { but } => (RecordKind::Unused, &[], but, 0),
             Self::Used { user } => (RecordKind::Used, &[], user, 0),
+            Self::Writes { user } => (RecordKind::Writes, &[], user, 0),
+            Self::Appends { number, goes_on } => (RecordKind::Appends, &[], number, goes_on.into()),
             Self::Note(note) => (RecordKind::Note, &[], note.told_length, note.bytes.len() as u64),
         }
     }
@@ -190,6 +207,8 @@ pub fn encode_update(
                 | UpdateRecord::Empty
                 | UpdateRecord::Unused { .. }
                 | UpdateRecord::Used { .. }
+                | UpdateRecord::Writes { .. }
+                | UpdateRecord::Appends { .. }
                 | UpdateRecord::Note(_) => {}
             }
             header.data_length += record.data().len() as u64;

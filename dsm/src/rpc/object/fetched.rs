@@ -331,6 +331,12 @@ impl QueryReply {
         Self::read_from_bytes(body).map_err(|_| Malformed("not as long as it should be"))
     }
 
+    /// Takes the reply to a query with the flag [`TIME`](super::flags::TIME) apart. The time is in milliseconds since 1970; 0 if not known.
+    pub fn parse_with_time(body: &[u8]) -> Result<(Self, u64), Malformed> {
+        let (body, time) = body.split_last_chunk().ok_or(Malformed("not as long as it should be"))?;
+        Ok((Self::parse(body)?, u64::from_le_bytes(*time)))
+    }
+
     /// Whether the object has anything visible at the epoch.
     pub fn exists(&self) -> bool {
         self.exists != 0

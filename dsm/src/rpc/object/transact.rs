@@ -122,6 +122,13 @@ impl TransactPart<'_> {
         used.map(move |record| UseOf { object, user: record.offset })
     }
 
+    /// The uses that are stored with it.
+    pub fn writers(&self) -> impl Iterator<Item = UseOf> + '_ {
+        let object = self.request.object();
+        let writers = self.request.records().filter(|record| record.kind == RecordKind::Writes);
+        writers.map(move |record| UseOf { object, user: record.offset })
+    }
+
     /// The users that its conditions `Unused` except.
     pub fn excepted(&self) -> impl Iterator<Item = UseOf> + '_ {
         let object = self.request.object();

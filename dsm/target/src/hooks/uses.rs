@@ -125,8 +125,22 @@ pub trait Uses<E: Env> {
     /// Refuses a change that the uses of its object forbid.
     fn check(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>, leaves_note: bool) -> Result<(), Failed>;
 
-    /// Refuses a transaction within one vpool unless its notes have room and its uses can begin.
-    fn admit(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Refusal>;
+    /// Begins and stores the uses of a transaction's [writers](TransactPart::writers), ahead of it in the log. They stay if it is refused.
+    fn store_writers(
+        &self,
+        handle: &Handle<E>,
+        parts: &[TransactPart<'_>],
+        with_reserve: bool,
+    ) -> Result<(), Failed>;
+
+    /// Refuses a transaction within one vpool unless its notes have room and its uses can begin. Removes the stored uses that it ends,
+    /// at the oldest epoch that can be written.
+    fn admit(
+        &self,
+        handle: &Handle<E>,
+        within: (&mut Batch<'_, '_, '_>, Epoch),
+        parts: &[TransactPart<'_>],
+    ) -> Result<(), Failed>;
 
     /// Takes room for the notes of a transaction over several vpools, or refuses it. `None`: it has no notes.
     fn reserve(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]) -> Result<Option<Reservation>, Refusal>;
@@ -134,8 +148,8 @@ pub trait Uses<E: Env> {
     /// These parts of a transaction were made, and their notes stored.
     fn made(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]);
 
-    /// Begins and ends the uses of a transaction that was made, now or before.
-    fn change_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]);
+    /// Begins and ends the uses of a transaction that was made: now if it `is_new`, or else before.
+    fn change_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>], is_new: bool);
 }
 
 /// One opening of a vpool.

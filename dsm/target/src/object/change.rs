@@ -104,7 +104,7 @@ fn make<E: Env>(
             {
                 return Ok(());
             }
-            if request.records().any(|record| record.kind == RecordKind::Used) {
+            if request.records().any(|record| matches!(record.kind, RecordKind::Used | RecordKind::Writes)) {
                 return Err(Refusal::from(Malformed("a use begins with a transaction")).into());
             }
             update::check_conditions(tx, request, false)?;

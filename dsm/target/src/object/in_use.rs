@@ -1,13 +1,14 @@
 //! Requests that begin or end the use of an object. They wait here for keys, pages and room; the [module](crate::hooks::uses) does the rest.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use daos_dsm::{
     access::Capabilities,
     rpc::{object::UseOf, object_procedure},
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_xstream::{Class, Env, Spawn, rpc::Responder};
+use daos_vos::Sealed;
+use daos_xstream::{Class, Clock, Defect, Env, Spawn, rpc::Responder, timeout};
 use smallvec::SmallVec;
 
 use super::{
@@ -15,6 +16,12 @@ use super::{
     reading::Reading, transacting::unless_transactional,
 };
 use crate::{space::aging::Patience, transaction::holds::HoldKey};
+
+/// A canary: a client hears that a stored use has ended before that is on media.
+pub const UNSTORED_END: Defect = Defect::Named("unstored-end");
+
+/// How long the end of a stored use waits for the flush of another change. Small files are written one after the other.
+const FLUSH_SHARED_FOR: Duration = Duration::from_millis(1);
 
 /// Uses that a request is about.
 type Uses = SmallVec<[UseOf; 1]>;
@@ -50,8 +57,11 @@ impl<E: Env> ObjectService<E> {
             let waiting = Waiting { procedure, body: body.to_vec(), responder };
             return self.wait_for(handle.clone(), keys(&uses), waiting);
         }
-        let changed = handle.container.pool().attempt(|| self.target.uses.change(handle, procedure, &uses));
+        let vpool = handle.container.pool();
+        let before = vpool.changed();
+        let changed = vpool.attempt(|| self.target.uses.change(handle, procedure, &uses));
         match changed.unwrap_or(Err(Failed::Again)) {
+            Ok(_) if vpool.changed() != before => self.confirm_end(handle, vpool.changed(), responder),
             Ok(told) => tell(handle, &uses, &told, responder),
             Err(Failed::Store(_) | Failed::Again) => {
                 let (service, handle) = (self.clone(), handle.clone());
@@ -67,6 +77,9 @@ impl<E: Env> ObjectService<E> {
                             target.uses.change(&handle, procedure, &uses)
                         });
                         let waited = match changed.await {
+                            Ok(_) if procedure == object_procedure::END_USE => {
+                                return service.confirm_end(&handle, vpool.changed(), responder);
+                            }
                             Ok(told) => return tell(&handle, &uses, &told, responder),
                             Err(failed) => {
                                 target.retries.room_after(vpool, (handle.pool, &patience), failed).await
@@ -84,6 +97,26 @@ impl<E: Env> ObjectService<E> {
                 responder.fail(refusal.status, &refusal.message);
             }
         }
+    }
+
+    /// Answers when the end of a stored use is on media. After a crash the client repeats its request, or the use would last as long as its handle.
+    fn confirm_end(&self, handle: &Handle<E>, sealed: Sealed, responder: Responder<E>) {
+        let (env, vpool) = (self.env.clone(), handle.container.pool().clone());
+        if vpool.is_persisted(sealed) || env.has_defect(UNSTORED_END) {
+            return responder.reply(&[]);
+        }
+        // A second end does not wait: its client closes many files, and has only a few requests under way.
+        let is_first = vpool.is_persisted(handle.settling.last_end.replace(sealed));
+        self.env.scheduler().spawn(Class::Foreground, "end a use", async move {
+            if is_first {
+                let _ =
+                    timeout(env.clock(), env.clock().now() + FLUSH_SHARED_FOR, vpool.carried(sealed)).await;
+            }
+            match vpool.persisted(sealed).await {
+                Ok(_) => responder.reply(&[]),
+                Err(error) => super::fail(responder, &error),
+            }
+        });
     }
 }
 

@@ -5,12 +5,13 @@ use std::rc::Rc;
 use daos_dsm::{
     access::Capabilities,
     rpc::{
-        object::{Enumerate, ObjectRequest, Procedure, QueryReply},
+        object::{EPOCH_NOW, Enumerate, ObjectRequest, Procedure, QueryReply, flags},
         object_procedure,
     },
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_xstream::{Class, Env, Spawn, rpc::Responder};
+use daos_vos::Error;
+use daos_xstream::{Class, Clock, Env, Spawn, rpc::Responder};
 use zerocopy::IntoBytes;
 
 use super::{
@@ -20,6 +21,9 @@ use super::{
     reading::Reading,
     scans::Scan,
 };
+
+/// The answer to a query, and the time that it has asked for.
+type Queried = (QueryReply, Option<[u8; 8]>);
 
 impl<E: Env> ObjectService<E> {
     /// Answers a question about an object: at once, but for one of which very much has to be looked at.
@@ -31,8 +35,7 @@ impl<E: Env> ObjectService<E> {
         responder: Responder<E>,
     ) {
         let mut course = enumerate::Course::default();
-        let Ok(answer) =
-            handle.container.pool().attempt(|| enumerate::query(&handle.container, request, &mut course))
+        let Ok(answer) = handle.container.pool().attempt(|| self.look_at(handle, request, &mut course))
         else {
             let waiting = Waiting { procedure: object_procedure::QUERY, body: body.to_vec(), responder };
             return self.wait_for_pages(handle.clone(), waiting, |handle, body| {
@@ -42,28 +45,51 @@ impl<E: Env> ObjectService<E> {
             });
         };
         match answer {
-            Ok(Some(reply)) => {
+            Ok(Some((reply, time))) => {
                 let reply = reply.with_uncut_for(handle.settling.uncut_for(self.env.clock()));
                 let newest = || {
                     let own = handle.settling.newest(handle.container_uuid(), request.object(), Part::Object);
                     own.max(super::width::newest(handle, request))
                 };
-                Reading::new(handle, newest, responder).reply(&[reply.as_bytes()]);
+                Reading::new(handle, newest, responder)
+                    .reply(&[reply.as_bytes(), time.as_slice().as_flattened()]);
             }
             Err(error) => fail(responder, &error),
             Ok(None) => {
                 let (handle, body, service) = (handle.clone(), body.to_vec(), self.clone());
                 self.env.scheduler().spawn(Class::Foreground, "look for a visible key", async move {
                     match query_in_slices(&service, &handle, &body, &responder).await {
-                        Ok(reply) => {
+                        Ok((reply, time)) => {
                             let newest = || handle.container.pool().changed();
-                            Reading::new(&handle, newest, responder).reply(&[reply.as_bytes()]);
+                            Reading::new(&handle, newest, responder)
+                                .reply(&[reply.as_bytes(), time.as_slice().as_flattened()]);
                         }
                         Err(refusal) => responder.fail(refusal.status, &refusal.message),
                     }
                 });
             }
         }
+    }
+
+    /// One slice of a query.
+    fn look_at(
+        &self,
+        handle: &Handle<E>,
+        request: &ObjectRequest<'_>,
+        course: &mut enumerate::Course,
+    ) -> Result<Option<Queried>, Error> {
+        let Some(reply) = enumerate::query(&handle.container, request, course)? else { return Ok(None) };
+        let time = request.has(flags::TIME).then(|| self.time_of_change(handle, request)).transpose()?;
+        Ok(Some((reply, time.map(u64::to_le_bytes))))
+    }
+
+    /// When an object was changed last, in milliseconds since 1970. Only the present of a timed container has such a time; otherwise 0.
+    fn time_of_change(&self, handle: &Handle<E>, request: &ObjectRequest<'_>) -> Result<u64, Error> {
+        let is_present = handle.is_timed() && request.epoch() == EPOCH_NOW;
+        let (true, Ok(now)) = (is_present, self.target.shared.epoch_now()) else { return Ok(0) };
+        // Epochs stay ahead of a clock that was set back. Whole seconds give the same answer from one query to the next.
+        let ahead_ms = now.0.saturating_sub(self.env.clock().wall().0 / 1_000_000) / 1000 * 1000;
+        Ok(handle.container.newest_change(request.object())?.0.saturating_sub(ahead_ms))
     }
 
     /// Answers a request for a list: at once, but where very much below one entry has to be looked at.
@@ -135,11 +161,11 @@ impl<E: Env> ObjectService<E> {
 
 /// Answers a query from where its last attempt has ended, and lets others have their turn again and again.
 async fn query_in_slices<E: Env>(
-    ObjectService { env, target }: &ObjectService<E>,
+    service @ ObjectService { env, target }: &ObjectService<E>,
     handle: &Handle<E>,
     body: &[u8],
     responder: &Responder<E>,
-) -> Result<QueryReply, Refusal> {
+) -> Result<Queried, Refusal> {
     let request = ObjectRequest::parse(Procedure::Query, body)?;
     let scan = Scan::of(target, handle, (object_procedure::QUERY, body), Some(request.object())).await?;
     let scans = &handle.transactions.scans;
@@ -150,7 +176,7 @@ async fn query_in_slices<E: Env>(
             check_awaited(env, responder)?;
             check(handle, responder, &request, false)?;
             let mut next = course.clone();
-            Ok::<_, Refusal>((enumerate::query(&handle.container, &request, &mut next)?, next))
+            Ok::<_, Refusal>((service.look_at(handle, &request, &mut next)?, next))
         };
         let answer;
         (answer, course) = handle.container.pool().paged(slice).await?;

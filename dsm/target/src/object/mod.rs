@@ -43,7 +43,7 @@ mod change;
 mod differences;
 mod enumerate;
 mod fetch;
-mod in_use;
+pub mod in_use;
 mod lists;
 mod opening;
 mod pieces;

@@ -35,6 +35,8 @@ pub struct Settling {
     whole: Cell<Sealed>,
     /// When an array was punched last, or the vpool was opened.
     uncut_since: Cell<Time>,
+    /// The newest end of a stored use.
+    pub(super) last_end: Cell<Sealed>,
 }
 
 impl Default for Settling {
@@ -52,6 +54,7 @@ impl Settling {
             objects: places(),
             whole: Cell::new(Sealed::START),
             uncut_since: Cell::new(now),
+            last_end: Cell::new(Sealed::START),
         }
     }
 

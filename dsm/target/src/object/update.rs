@@ -4,7 +4,7 @@ use daos_dsm::rpc::object::{ObjectRequest, Procedure, RecordKind, RecordRef, fla
 use daos_dsm_base::refusal::Refusal;
 use daos_types::{Checksum, Epoch, ObjectId, ObjectType, Writer};
 use daos_vos::{
-    AkeyData, AkeyUpdate, Anchor, Batch, Checksums, Conflict, Container, Data, Error, ExtentData,
+    AkeyData, AkeyUpdate, Anchor, Batch, Checksums, Conflict, Container, Data, EndSearch, Error, ExtentData,
     ExtentUpdate, FULL_DISK, FetchRequest, Fetched, INLINE_BYTES_MAX, KeyUpdate, Pool, Punch, Sealed,
     StoredExtent, Update, Value, ValueRef,
 };
@@ -217,7 +217,7 @@ pub(super) fn transaction<E: Env>(
 }
 
 /// Refuses a change unless its keys hold what the request expects, in the newest state. `seen_empty`: documents that must be
-/// empty were looked at, and are held.
+/// empty, and arrays that must end, were looked at, and are held.
 pub fn check_conditions(
     tx: &Batch<'_, '_, '_>,
     request: &ObjectRequest<'_>,
@@ -231,8 +231,17 @@ pub fn check_conditions(
                 check_empty(tx, object, request.dkey())?;
                 continue;
             }
+            RecordKind::AtMost if object.object_type() == ObjectType::Array => {
+                if !seen_empty {
+                    check_end(
+                        tx.array_end(object, &mut EndSearch::default())?.ok_or(Failed::Long)?,
+                        record.offset,
+                    )?;
+                }
+                continue;
+            }
             // The target knows, not the store.
-            RecordKind::Unused | RecordKind::Used => continue,
+            kind if !kind.is_about_data() => continue,
             _ => {}
         }
         let wanted = match object.object_type() {
@@ -276,6 +285,11 @@ fn check_empty(tx: &Batch<'_, '_, '_>, object: ObjectId, but: &[u8]) -> Result<(
     }
     // It was emptied just now; aggregation removes what is left of its keys.
     Err(Failed::Long)
+}
+
+/// Refuses a change that expects no data from `end_max` on, in an array that ends at `end`.
+pub fn check_end(end: u64, end_max: u64) -> Result<(), Refusal> {
+    (end <= end_max).then_some(()).ok_or_else(|| Refusal::new(Status::CHANGED, "the array has grown"))
 }
 
 pub fn not_empty() -> Refusal {

@@ -109,6 +109,14 @@ impl<E: Env> Coordinator<E> {
         if parts.iter().any(|part| part.uses().next().is_some()) {
             return Err(Refusal::new(Status::INVALID, "a use begins with a transaction of one target only"));
         }
+        let here = self.siblings.ordinal(handle.pool);
+        let writes = |part: &TransactPart<'_>| part.writers().next().is_some();
+        if parts.iter().any(|part| writes(part) && part.target != here) {
+            return Err(Refusal::new(
+                Status::INVALID,
+                "only the vpool that leads a transaction stores a use",
+            ));
+        }
         if once::is_done(&handle.container, handle.uuid, call)? {
             return self.decisions.done_before(handle).await;
         }
@@ -133,6 +141,10 @@ impl<E: Env> Coordinator<E> {
                 Err(Refusal::new(Status::TRY_AGAIN, "another transaction or a lease holds some of the keys"))
             }
             Err(refusal) => Err(refusal),
+        };
+        let prepared = match prepared {
+            Ok(()) if parts.iter().any(writes) => self.executor.store_writers(handle, parts).await,
+            prepared => prepared,
         };
         let outcome = match prepared {
             Ok(()) if round.own.1 == Role::Alone => {

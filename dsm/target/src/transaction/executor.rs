@@ -23,7 +23,7 @@ use daos_dsm::{
 };
 use daos_dsm_base::{refusal::Refusal, rogue_canaries::STUBBORN_REMOVAL};
 use daos_types::{Cookie, Epoch, ObjectType, Writer, WriterKind};
-use daos_vos::{Anchor, Batch, Container, Error, Pool, Sealed};
+use daos_vos::{Anchor, Batch, Container, EndSearch, Error, Pool, Sealed};
 use daos_xstream::{
     Bug, Clock, Env, IoBuffer, Rng, Spawn,
     rpc::{Responder, Status},
@@ -314,16 +314,18 @@ impl<E: Env> Executor<E> {
         if !seen_empty {
             self.check_gate(at, handle.uuid, parts)?;
         }
+        let with_reserve = may_use_reserve(container.pool(), parts)?;
+        self.uses.store_writers(handle, parts, with_reserve)?;
         let work = |tx: &mut Batch<'_, '_, '_>| {
             let turn = once::begin(tx, oldest, handle.uuid, call)?;
             if turn == Turn::New {
                 self.check_conditions((at, handle.uuid), tx, parts, seen_empty)?;
-                self.uses.admit(handle, parts)?;
+                self.uses.admit(handle, (tx, oldest), parts)?;
                 make(tx, (epoch, oldest), parts, stored, self.shared.use_module.put_note)?;
             }
             Ok::<_, Failed>(turn)
         };
-        let (turn, sealed) = match may_use_reserve(container.pool(), parts)? {
+        let (turn, sealed) = match with_reserve {
             true => container.reserved_transaction(work)?,
             false => container.transaction(work)?,
         };
@@ -341,11 +343,22 @@ impl<E: Env> Executor<E> {
         if turn == Turn::New || self.env.has_defect(REARMED_MARK) {
             handle.transactions.unread.made(at.1, parts, self.env.clock());
         }
-        self.uses.change_uses(handle, parts);
+        self.uses.change_uses(handle, parts, turn == Turn::New);
         for ended in parts.iter().flat_map(TransactPart::ended_uses) {
             self.pools.gate(handle.pool).inspect(|gate| gate.end_promises_of(handle.uuid, ended.user));
         }
         Ok(sealed)
+    }
+
+    /// Stores the uses of a transaction that this vpool leads. Its keys are held, and the flush of its decision follows.
+    pub async fn store_writers(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Refusal> {
+        let vpool = handle.container.pool();
+        let store = || {
+            // The uses of a handle that was closed meanwhile have been ended already.
+            handle.check_open().map_err(|(status, text)| Refusal::new(status, text))?;
+            self.uses.store_writers(handle, parts, may_use_reserve(vpool, parts)?)
+        };
+        self.retries.with_room(vpool, handle.pool, store).await
     }
 
     /// Makes the parts of a transaction that are about this target. The keys are held.
@@ -402,6 +415,7 @@ impl<E: Env> Executor<E> {
         let vpool = self.pools.vpool(share.pool)?;
         let container = vpool.paged(|| self.pools.open_or_make(&vpool, share)).await?;
         self.see_empty(&container, &parts).await?;
+        self.see_ends(&container, &parts).await?;
         if role == Role::Alone {
             return Ok(Prepared::Since(since));
         }
@@ -521,6 +535,32 @@ impl<E: Env> Executor<E> {
                     self.env.scheduler().yield_now().await;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Sees that arrays end where they have to. They are held, so they stay so.
+    async fn see_ends(&self, container: &Container<E>, parts: &[TransactPart<'_>]) -> Result<(), Refusal> {
+        let arrays = parts
+            .iter()
+            .map(|part| part.request)
+            .filter(|request| request.object().object_type() == ObjectType::Array);
+        for request in arrays {
+            let ends = request.records().filter(|record| record.kind == RecordKind::AtMost);
+            let Some(end_max) = ends.map(|record| record.offset).min() else { continue };
+            let mut search = EndSearch::default();
+            let end = loop {
+                let slice = || {
+                    let mut next = search;
+                    container.array_end(request.object(), None, Epoch::MAX, &mut next).map(|end| (end, next))
+                };
+                match container.pool().paged(slice).await? {
+                    (Some(end), _) => break end,
+                    (None, next) => search = next,
+                }
+                self.env.scheduler().yield_now().await;
+            };
+            update::check_end(end, end_max)?;
         }
         Ok(())
     }

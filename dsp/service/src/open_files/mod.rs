@@ -1,4 +1,5 @@
 //! Files that stay usable while others remove or move them: their [`users`], the [`notes`] left for those, and the [`ledger`] that limits both.
+//! Long appends take [`turns`].
 
 use std::{cell::OnceCell, rc::Rc};
 
@@ -9,8 +10,8 @@ use daos_dsm::rpc::{
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_target::{Chore, Failed, Handle, Reservation, UseHost, UseModule, UseTable, Uses};
-use daos_types::ObjectId;
-use daos_vos::{Error, Pool};
+use daos_types::{Epoch, ObjectId};
+use daos_vos::{Batch, Error, Pool};
 use daos_xstream::{Defect, Env, sync::Semaphore};
 use uuid::Uuid;
 
@@ -19,9 +20,11 @@ use self::{ledger::Ledger, table::Users};
 mod ledger;
 mod notes;
 mod table;
+mod turns;
 mod users;
 mod walks;
 
+pub use turns::UNTAKEN_TURN;
 pub use walks::{EARLY_WIDTH_REMOVAL, NARROW_REMOVAL};
 
 /// A vpool opens without its stored notes. Files that were removed while open then keep their space for ever.
@@ -32,6 +35,8 @@ pub const OVERTAKEN_OPEN: Defect = Defect::Named("overtaken-open");
 pub const UNNOTICED_USE: Defect = Defect::Named("unnoticed-use");
 /// A canary: the data of a file is removed before the transaction that removes the file is on media.
 pub const UNSTORED_NOTE: Defect = Defect::Named("unstored-note");
+/// A canary: a crash forgets the use of a client that has just written to its file.
+pub const UNSTORED_WRITER: Defect = Defect::Named("unstored-writer");
 
 /// Has every target of this xstream keep uses and notes.
 pub fn offer<E: Env>(env: &E) {
@@ -115,12 +120,34 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
         if leaves_note {
             self.check_note(at, request.object())?;
         }
+        self.check_turn(at, request)?;
         self.check_unused(at, request)
     }
 
-    fn admit(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Refusal> {
+    fn store_writers(
+        &self,
+        handle: &Handle<E>,
+        parts: &[TransactPart<'_>],
+        with_reserve: bool,
+    ) -> Result<(), Failed> {
+        parts
+            .iter()
+            .flat_map(TransactPart::writers)
+            .try_for_each(|of| self.store_writer(handle, of, with_reserve))
+    }
+
+    fn admit(
+        &self,
+        handle: &Handle<E>,
+        (tx, oldest): (&mut Batch<'_, '_, '_>, Epoch),
+        parts: &[TransactPart<'_>],
+    ) -> Result<(), Failed> {
         drop(self.reserve_notes((handle.pool, handle.container_uuid()), parts)?);
-        parts.iter().flat_map(TransactPart::uses).try_for_each(|of| self.check_use(handle, of))
+        parts.iter().flat_map(TransactPart::uses).try_for_each(|of| self.check_use(handle, of))?;
+        parts
+            .iter()
+            .flat_map(TransactPart::ended_uses)
+            .try_for_each(|of| self.remove_stored_use(handle, (tx, oldest), of))
     }
 
     fn reserve(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]) -> Result<Option<Reservation>, Refusal> {
@@ -130,13 +157,14 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
 
     fn made(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]) {
         self.take_notes(at, parts);
+        self.pass_turns(at, parts);
     }
 
-    fn change_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) {
+    fn change_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>], is_new: bool) {
         for of in parts.iter().flat_map(TransactPart::uses) {
             // A call that is repeated may be about what others have removed since. Its user finds that out.
             let _ = self.begin_use(handle, of);
         }
-        parts.iter().flat_map(TransactPart::ended_uses).for_each(|of| self.end_use_soon(handle, of));
+        parts.iter().flat_map(TransactPart::ended_uses).for_each(|of| self.end_use_soon(handle, of, is_new));
     }
 }

@@ -8,9 +8,9 @@ use std::{
 
 use daos_dsm::rpc::object::UseOf;
 use daos_dsm_base::reserved::is_reserved;
-use daos_dsm_target::{own_object, own_values};
-use daos_types::{ObjectId, ObjectType};
-use daos_vos::{Container, Error, Pool};
+use daos_dsm_target::{own_object, own_values, put_own};
+use daos_types::{Epoch, ObjectId, ObjectType};
+use daos_vos::{Batch, Container, Error, Pool};
 use daos_xstream::{Env, Spawn};
 use uuid::Uuid;
 
@@ -18,10 +18,11 @@ use super::{
     UNREAD_NOTES,
     ledger::{Charge, Ledger, Resource},
     notes::{KeptNote, NOBODY, decode_note, notes},
+    turns::Turns,
 };
 
 /// Where uses are kept: by handle and slot, so that no history of them grows.
-pub(super) fn uses() -> ObjectId {
+fn uses() -> ObjectId {
     own_object(ObjectType::KeyValue, 3)
 }
 
@@ -91,6 +92,7 @@ pub(super) struct State {
     pub young: [Vec<(Uuid, u32, UseOf)>; 2],
     /// Handles and numbers of uses that were ended before a reply had named their file: the young generation, and the old one.
     given_up: [BTreeSet<(Uuid, u64)>; 2],
+    pub turns: Turns,
 }
 
 impl State {
@@ -276,7 +278,18 @@ impl Users {
     }
 }
 
-pub(super) fn key_of_use(handle: Uuid, slot: u32) -> [u8; 20] {
+/// Stores the use in a handle's slot, or removes it. `oldest` is the oldest epoch that can be written.
+pub(super) fn put_use(
+    tx: &mut Batch<'_, '_, '_>,
+    oldest: Epoch,
+    (handle, slot): (Uuid, u32),
+    of: Option<UseOf>,
+) -> Result<(), Error> {
+    let value = of.map(|of| [&of.object.to_bytes()[..], &of.user.to_le_bytes()].concat());
+    put_own(tx, uses(), oldest, &key_of_use(handle, slot), value.as_deref())
+}
+
+fn key_of_use(handle: Uuid, slot: u32) -> [u8; 20] {
     let mut key = [0; 20];
     key[..16].copy_from_slice(handle.as_bytes());
     key[16..].copy_from_slice(&slot.to_be_bytes());

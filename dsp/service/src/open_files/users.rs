@@ -7,14 +7,15 @@
 //! # Invariants
 //!
 //! * A use lasts until its client ends it, or its handle is closed. It survives a restart of the engine.
+//! * The use of a writer is on media no later than its first change. So no crash lets others take a written file for closed.
 //! * A transaction that must not touch an object in use is refused, or the use begins after it.
 //! * Uses and notes count against the limits of the [ledger](super::ledger).
 //! * What a note wants removed is removed once, after the last use, also if the engine ends in between.
 //! * Nothing is removed before the note is on media. Until then a crash takes back the transaction that has left it.
 //! * Its parts in documents go first, and pass the [gate](daos_dsm_target::Gate). So whoever finds an entry, or holds its lease, has its data.
 //!
-//! Files are opened all the time, mostly for a moment. So a use is written down only when it has lasted for a while, and a crash
-//! forgets younger ones. Who then finds that the file was removed hears that it is gone.
+//! Files are opened all the time, mostly for a moment. So the use of a reader is stored only when it has lasted for a while, and a crash
+//! forgets younger ones. If the file is then removed or moved, that reader hears that it is gone.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -27,18 +28,18 @@ use daos_dsm::{
     rpc::object::{ObjectRequest, RecordKind, TransactPart, UseOf, parse_parts},
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_dsm_target::{Failed, Handle, put_own};
+use daos_dsm_target::{Failed, Handle};
 use daos_dsr::client::Walk;
-use daos_types::{ObjectId, ObjectType};
-use daos_vos::{Container, Error, RECORD_BYTES};
+use daos_types::{Epoch, ObjectId, ObjectType};
+use daos_vos::{Batch, Container, Error, RECORD_BYTES};
 use daos_xstream::{Bug, Class, Clock, Either, Env, Spawn, race, rpc::Status};
 use uuid::Uuid;
 
 use super::{
-    OVERTAKEN_OPEN, OpenFiles, UNNOTICED_USE, UNSTORED_NOTE,
+    OVERTAKEN_OPEN, OpenFiles, UNNOTICED_USE, UNSTORED_NOTE, UNSTORED_WRITER,
     ledger::Resource,
     notes::put_note,
-    table::{InUse, Key, State, Users, Uses, key_of_use, uses},
+    table::{InUse, Key, State, Users, Uses, put_use},
 };
 
 /// A use is written down when it has lasted for one to two of these.
@@ -194,6 +195,43 @@ impl<E: Env> OpenFiles<E> {
         Ok(users.told(&key))
     }
 
+    /// Begins a use unless it has begun, and stores it. The caller's flush follows.
+    pub(super) fn store_writer(
+        &self,
+        handle: &Handle<E>,
+        of: UseOf,
+        with_reserve: bool,
+    ) -> Result<(), Failed> {
+        self.begin_use(handle, of)?;
+        let (users, store) = (self.users_of(handle.pool)?, &handle.container);
+        let slot = users
+            .slot_of(&(handle.container_uuid(), of.object), handle.uuid, of.user)
+            .expect("the use has begun");
+        if users.is_written(handle.uuid, slot) || self.env.has_defect(UNSTORED_WRITER) {
+            return Ok(());
+        }
+        let oldest = store.oldest_readable()?;
+        let put = |tx: &mut Batch<'_, '_, '_>| put_use(tx, oldest, (handle.uuid, slot), Some(of));
+        let _ = if with_reserve { store.reserved_transaction(put)? } else { store.transaction(put)? };
+        users.0.borrow_mut().set_written(handle.uuid, slot, true);
+        Ok(())
+    }
+
+    /// Removes the record of a use, within the transaction that ends it.
+    pub(super) fn remove_stored_use(
+        &self,
+        handle: &Handle<E>,
+        (tx, oldest): (&mut Batch<'_, '_, '_>, Epoch),
+        of: UseOf,
+    ) -> Result<(), Failed> {
+        let users = self.users_of(handle.pool)?;
+        let slot = users.slot_of(&(handle.container_uuid(), of.object), handle.uuid, of.user);
+        match slot.filter(|slot| users.is_written(handle.uuid, *slot)) {
+            Some(slot) => Ok(put_use(tx, oldest, (handle.uuid, slot), None)?),
+            None => Ok(()),
+        }
+    }
+
     /// See [`Uses::open`](daos_dsm_target::Uses::open).
     pub(super) fn open_object(
         &self,
@@ -230,12 +268,15 @@ impl<E: Env> OpenFiles<E> {
         }
     }
 
-    /// The same in a step that cannot wait for the store. A use that is written down ends in the background.
-    pub(super) fn end_use_soon(&self, handle: &Handle<E>, of: UseOf) {
+    /// Ends a use in a step that cannot wait for the store. Unless its record `is_removed`, a stored use ends in the background.
+    pub(super) fn end_use_soon(&self, handle: &Handle<E>, of: UseOf, is_removed: bool) {
         let Ok(users) = self.users_of(handle.pool) else { return };
         let (pool, store, uuid) = (handle.pool, handle.container.clone(), handle.uuid);
         let key = (handle.container_uuid(), of.object);
         let Some(slot) = users.slot_of(&key, uuid, of.user) else { return };
+        if is_removed {
+            users.0.borrow_mut().set_written(uuid, slot, false);
+        }
         if !users.is_written(uuid, slot) {
             return drop(self.end_slot(pool, &store, (key.0, uuid), slot));
         }
@@ -260,8 +301,8 @@ impl<E: Env> OpenFiles<E> {
     ) -> Result<(), Failed> {
         let users = self.users_of(pool)?;
         if users.is_written(handle, slot) {
-            let (oldest, key) = (store.oldest_readable()?, key_of_use(handle, slot));
-            let _ = store.reserved_transaction(|tx| put_own(tx, uses(), oldest, &key, None))?;
+            let oldest = store.oldest_readable()?;
+            let _ = store.reserved_transaction(|tx| put_use(tx, oldest, (handle, slot), None))?;
             users.0.borrow_mut().set_written(handle, slot, false);
         }
         let state = &mut *users.0.borrow_mut();
@@ -279,13 +320,14 @@ impl<E: Env> OpenFiles<E> {
             let Some((handle, slot, of)) = users.0.borrow().young[0].last().copied() else { break };
             let write = || {
                 let container = match users.0.borrow().handles.get(&handle) {
-                    Some(uses) if uses.by_slot.get(&slot) == Some(&of) => uses.container,
+                    Some(uses) if uses.by_slot.get(&slot) == Some(&of) && !uses.written.contains(&slot) => {
+                        uses.container
+                    }
                     _ => return Ok(()),
                 };
                 let store = vpool.container_open(container)?;
-                let (oldest, key) = (store.oldest_readable()?, key_of_use(handle, slot));
-                let value = [&of.object.to_bytes()[..], &of.user.to_le_bytes()].concat();
-                match store.transaction(|tx| put_own(tx, uses(), oldest, &key, Some(&value))) {
+                let oldest = store.oldest_readable()?;
+                match store.transaction(|tx| put_use(tx, oldest, (handle, slot), Some(of))) {
                     Ok(_) => users.0.borrow_mut().set_written(handle, slot, true),
                     // Files of a full pool can be open. A restart forgets who has them so.
                     Err(Error::NoSpace(_)) => {}

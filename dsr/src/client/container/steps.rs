@@ -20,11 +20,34 @@ pub(super) fn condition<'a>(condition: &Condition<'a>) -> UpdateRecord<'a> {
         Condition::Empty => UpdateRecord::Empty,
         Condition::Unused(but) => UpdateRecord::Unused { but },
         Condition::Used(user) => UpdateRecord::Used { user },
+        Condition::Writes(user) => UpdateRecord::Writes { user },
+        Condition::EndsBy(number) => UpdateRecord::AtMost { key: b"", number },
+        Condition::Appends(number, goes_on) => UpdateRecord::Appends { number, goes_on },
     }
 }
 
 impl<E: Env> Container<E> {
-    pub(super) fn check_parts(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
+    /// Makes a transaction. The first steps get the flags `sole`. A use that the leading vpool cannot store is stored ahead.
+    pub(super) async fn commit_steps(
+        &self,
+        mut steps: &[Step<'_>],
+        adds: bool,
+        sole: &[u16],
+    ) -> Result<(), DsrError> {
+        let Some(leader) = self.leader_of(steps) else { return Ok(()) };
+        self.check_parts(steps)?;
+        if let [others @ .., last] = steps
+            && matches!(last.conditions[..], [Condition::Writes(_)])
+            && last.at.ordinal != leader.ordinal
+        {
+            // Boxed: the futures of all other transactions stay small.
+            Box::pin(self.objects.transact(last.at, parts_of(std::slice::from_ref(last), false))).await?;
+            steps = others;
+        }
+        Ok(self.objects.transact_sole(leader, parts_of(steps, adds), sole).await?)
+    }
+
+    fn check_parts(&self, steps: &[Step<'_>]) -> Result<(), DsrError> {
         let removed = |step: &Step<'_>| match step.change {
             Change::Note(_, removal) => removal.len(),
             _ => 0,
@@ -39,7 +62,7 @@ impl<E: Env> Container<E> {
         }
     }
 
-    pub(super) fn leader_of(&self, steps: &[Step<'_>]) -> Option<ObjectAddress> {
+    fn leader_of(&self, steps: &[Step<'_>]) -> Option<ObjectAddress> {
         let claim = |step: &&Step<'_>| {
             (
                 // What no known target has says first that the pool has grown.
@@ -54,7 +77,7 @@ impl<E: Env> Container<E> {
     }
 }
 
-pub(super) fn parts_of(steps: &[Step<'_>], adds: bool) -> Parts {
+fn parts_of(steps: &[Step<'_>], adds: bool) -> Parts {
     let store = if adds { Parts::add } else { Parts::update };
     let mut parts = Parts::default();
     for step in steps {

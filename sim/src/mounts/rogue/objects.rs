@@ -115,10 +115,12 @@ fn record<'a>(memory: &Memory, procedure: Procedure, stuff: &'a Stuff) -> Update
     match (memory.below(36), procedure, stuff.is_extent) {
         (0, _, false) => UpdateRecord::Holds { key, value: data },
         (1, _, false) => UpdateRecord::Free { key },
-        (2, _, false) => UpdateRecord::AtMost { key, number: memory.number("") },
+        (2, ..) => UpdateRecord::AtMost { key, number: memory.number("") },
         (3, _, false) => UpdateRecord::Empty,
         (4, ..) => UpdateRecord::Unused { but: memory.number("") },
         (5, ..) => UpdateRecord::Used { user: memory.number("") },
+        (34, ..) => UpdateRecord::Writes { user: memory.number("") },
+        (35, _, false) => UpdateRecord::Appends { number: memory.number(""), goes_on: memory.below(2) == 0 },
         (_, Procedure::Punch, true) => {
             UpdateRecord::PunchExtent { key, offset: offset(memory), length: memory.number("") }
         }

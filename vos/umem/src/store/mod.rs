@@ -283,6 +283,13 @@ impl<E: Env> Store<E> {
         }
     }
 
+    /// Waits until the flush of a later change has persisted `sealed`. Starts no flush, so it may never return.
+    pub async fn carried(&self, sealed: Sealed) {
+        if let Some(wal) = &self.0.wal {
+            wal.carried(sealed.0).await;
+        }
+    }
+
     /// The proof for `sealed` if it is persisted already; starts nothing.
     pub fn is_persisted(&self, sealed: Sealed) -> Option<Persisted> {
         match &self.0.wal {

@@ -233,7 +233,12 @@ impl<E: Env> Wal<E> {
         self.persisted_unless(position, Self::check_log)
     }
 
-    /// The same for the checkpoint task, which outlasts a stall of the log.
+    /// Waits until a flush that somebody else has asked for has reached `position`.
+    pub async fn carried(&self, position: u64) {
+        self.persisted_waiters.wait(position, || (self.persisted.get() >= position).then_some(())).await;
+    }
+
+    /// Like [`persisted`](Self::persisted), for the checkpoint task, which outlasts a stall of the log.
     async fn logged(&self, position: u64) -> Result<(), StoreError> {
         self.persisted_unless(position, Self::check).await
     }
