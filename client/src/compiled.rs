@@ -48,7 +48,7 @@ pub fn stack<E: Env>() {
             mkdir mkdir_and_stat open open_and_peek open_and_read open_and_read_all open_any open_directory own_inode peek
             read_file readlink remove_tree rmdir set_attributes set_attributes_of set_extended_attribute
             set_extended_attribute_of set_own_attributes stat symlink unlink unlink_of visit;
-        fs::File<Objects<E>>: append apply close finish extended_attributes link lock punch read read_bytes
+        fs::File<Objects<E>>: append apply close finish extended_attributes link lock punch punch_end read read_bytes
             read_chunk seek set_attributes set_extended_attribute size stat stored_bytes sync test_lock unlock
             refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync

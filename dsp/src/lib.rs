@@ -59,11 +59,11 @@ pub use fs::{Fs, Options, Store};
 #[doc(hidden)]
 pub use lease::wire as lease_wire;
 #[doc(hidden)]
+pub use timed::{appends::BLIND_APPEND, cuts::UNSIZED_CUT, edits::BLIND_EDIT};
+#[doc(hidden)]
 pub use timed::{
     closing::KEPT_MARK, opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END, sizes::UNNOTICED_CUT,
 };
-#[doc(hidden)]
-pub use timed::{cuts::UNSIZED_CUT, edits::BLIND_EDIT};
 pub use timed::{
     edits::{Edit, Seen},
     file_locks::{FileLock, LockKind},

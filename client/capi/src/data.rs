@@ -187,9 +187,11 @@ pub async fn punch(file: &File, offset: u64, length: u64) -> Result<(), Fault> {
         if offset >= size || length == 0 {
             return Ok(());
         }
-        if end < size {
-            return Ok(file.punch(offset..end, 0).await?);
-        }
+        return Ok(if end < size {
+            file.punch(offset..end, 0).await
+        } else {
+            file.punch_end(offset..end).await
+        }?);
     }
     Ok(file.set_attributes(SetAttributes { size: Some(offset), ..SetAttributes::default() }).await?)
 }

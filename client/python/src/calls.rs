@@ -419,15 +419,16 @@ impl There {
         }
     }
 
-    /// Makes a call that closes it. To close it again does nothing.
-    pub fn close<K: 'static, F: Future<Output = Result<(), daos::DaosError>> + 'static>(
+    /// Makes a call that closes it. To close it again does nothing. `close` gets the value itself: beside a clone, a file would not be
+    /// closed by its last holder.
+    pub fn close<K: Clone + 'static, F: Future<Output = Result<(), daos::DaosError>> + 'static>(
         &self,
         py: Python<'_>,
-        close: impl FnOnce(Rc<K>) -> F + Send + 'static,
+        close: impl FnOnce(K) -> F + Send + 'static,
     ) -> PyResult<Py<PyAny>> {
         let number = self.kept.number;
         let work = move |world: Rc<World>| {
-            let close = world.take::<K>(number).map(close);
+            let close = world.take::<K>(number).map(Rc::unwrap_or_clone).map(close);
             async move {
                 match close {
                     Some(close) => close.await,

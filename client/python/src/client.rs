@@ -249,7 +249,7 @@ impl Pool {
 
     /// Closes the pool, and what was opened in it.
     fn close(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.0.close(py, |pool: Rc<daos::Pool>| async move { (*pool).clone().disconnect().await })
+        self.0.close(py, |pool: daos::Pool| async move { pool.disconnect().await })
     }
 
     fn __enter__(this: Py<Self>) -> PyResult<Py<Self>> {

@@ -296,7 +296,7 @@ impl Container {
 
     /// Closes the container. What was not committed is given up.
     fn close(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.0.close(py, |container: Rc<daos::Container>| async move { (*container).clone().close().await })
+        self.0.close(py, |container: daos::Container| async move { container.close().await })
     }
 
     fn __enter__(this: Py<Self>) -> PyResult<Py<Self>> {

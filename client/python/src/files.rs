@@ -386,7 +386,7 @@ impl File {
 
     /// Closes the file.
     fn close(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.0.close(py, |file: Rc<OpenFile>| async move { Ok((*file).clone().close().await?) })
+        self.0.close(py, |file: OpenFile| async move { Ok(file.close().await?) })
     }
 
     fn __enter__(this: Py<Self>) -> PyResult<Py<Self>> {

@@ -1,6 +1,6 @@
 //! Files that another client changes, moves or replaces meanwhile.
 
-use daos::{ContainerKind, ContainerProperties, File, IoBuffer, copy};
+use daos::{ContainerKind, ContainerProperties, copy};
 use daos_xstream::{Clock, Env, both};
 
 use crate::{
@@ -90,22 +90,5 @@ fn a_copy_that_fails_removes_only_its_own_file() {
         };
         both(copy(), replace).await.0.unwrap_err();
         assert_eq!(fs.read_file("/copy").await.unwrap(), b"theirs");
-    });
-}
-
-/// A handle from `File::open` cannot find the new entry, but its array stays the same.
-#[test]
-fn a_chunk_reaches_a_file_that_another_client_has_moved() {
-    Cluster::new(1).run(|client| async move {
-        let (_, container) = pool_with(&client, posix(ContainerKind::Timed)).await;
-        let (fs, other) = (container.mount().await.unwrap(), container.mount().await.unwrap());
-        put(&other, "/file", 8192, b"old").await;
-        other.sync().await.unwrap();
-        let file = File::open(&fs.root(), b"file", &fs.stat("/file").await.unwrap()).unwrap();
-        other.rename("/file", "/moved").await.unwrap();
-        let (_, written) = file.write_chunk(8192, IoBuffer::copy_of(b"new")).await;
-        written.unwrap();
-        file.close().await.unwrap();
-        assert!(other.read_file("/moved").await.unwrap().ends_with(b"new"));
     });
 }

@@ -118,8 +118,7 @@ impl<T: Store> Directory<T> {
         let (xattrs, mut inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
         // The writes that follow need no change of the entry for their mark.
         (inode.size, inode.writing) = (size, shared.is_timed() && size > shared.first_block());
-        let in_use =
-            (uses && shared.tells_uses()).then(|| shared.uses.begin(inode.object, shared.options.random));
+        let in_use = (uses && shared.tells_uses()).then(|| shared.use_of(inode.object));
         shared.end_uses_soon();
         let at = self.insert(name, &inode, (first, &xattrs), (free, in_use.as_deref())).await?;
         Ok((File::made_with(shared, at, (&inode, &beside(&inode, first, &xattrs)), in_use)?, inode))

@@ -137,6 +137,11 @@ impl<T: Store> Directory<T> {
         Place { document: self.document.clone(), dkey: name.to_vec() }
     }
 
+    /// Where the inode lies that a name has led to.
+    pub(crate) fn place_of_inode(&self, name: &[u8], inode: &Inode) -> Place<T> {
+        if inode.is_in_table() { self.shared.linked_place(inode.object) } else { self.place_of(name) }
+    }
+
     /// What is stored under a name.
     pub(crate) async fn inode(&self, epoch: Epoch, name: &[u8]) -> Result<Option<Inode>, FsError> {
         Ok(self
@@ -171,7 +176,7 @@ impl<T: Store> Directory<T> {
     /// [`FsError::NotFound`] if the file has lost that name meanwhile.
     pub(crate) async fn exact(&self, name: &[u8], mut inode: Inode, asked: Time) -> Result<Inode, FsError> {
         if inode.writing {
-            inode.size = self.shared.size_at(&self.place_of(name), (&inode, asked)).await?;
+            self.shared.size_at(&self.place_of(name), (&inode, asked)).await?.apply(&mut inode);
         }
         self.with_own_times(inode).await
     }
@@ -230,7 +235,7 @@ impl<T: Store> Directory<T> {
     ) -> Result<(File<T>, Inode), FsError> {
         let mut attempts = Attempts::default();
         loop {
-            let file = File::open(self, name, &inode)?;
+            let file = File::reopen(self, name, &inode)?;
             if let Some(seen) = file.0.begin_use_and_read().await? {
                 return Ok((file, seen.map_or(inode, |entry| entry.inode.clone())));
             }
@@ -278,7 +283,7 @@ impl<T: Store> Directory<T> {
         }
         let (mut found, mut attempts) = (inode, Attempts::default());
         loop {
-            let file = File::open(self, name, &found)?;
+            let file = File::reopen(self, name, &found)?;
             if file.0.tell_use().await? {
                 match file.0.inode_and_first().await {
                     // Somebody has removed it until the target knew.

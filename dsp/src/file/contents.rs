@@ -44,7 +44,7 @@ impl<T: Store> Fs<T> {
         let (head, tail) = shared.first_step(data);
         let mut inode = parent.new_inode(&name, &NewEntry::new(Kind::File, attributes)).await?;
         inode.size = (head.len() + tail.len()) as u64;
-        let in_use = shared.uses.begin(inode.object, shared.options.random);
+        let in_use = shared.use_of(inode.object);
         let first = (&beside(&inode, head, &[])[..], tail);
         let at = parent.insert_timed(&name, &inode, first, (Some(&in_use), Touch::at(inode.changed))).await?;
         Ok((File::made_with(shared, at, (&inode, first.0), Some(in_use))?, inode.size as usize))

@@ -7,10 +7,13 @@ use daos_types::Epoch;
 use daos_xstream::boxed;
 
 use crate::{
-    File, FsError,
+    Changes, File, FsError,
     error::shown,
     file::{FILE_BYTES_MAX, OpenFile},
-    format::{inode::AKEYS, layout::akey},
+    format::{
+        inode::{AKEYS, records_of},
+        layout::akey,
+    },
     fs::Store,
     timed::{flags_of, timed_file::STATE},
 };
@@ -86,9 +89,23 @@ impl<T: Store> File<T> {
             return Err(FsError::TooLarge("a file".to_owned()));
         }
         match file.shared.is_timed() {
-            true => file.punch_timed(range, size_min).await,
+            true => file.punch_timed(range, |size| size.max(size_min)).await,
             false => file.punch_held(range, size_min).await,
         }
+    }
+
+    /// Removes the bytes of a range that holds the end of the file, which then ends where the range begins. If another process
+    /// has written beyond the range meanwhile, its bytes stay, and the range becomes a hole.
+    #[boxed]
+    pub async fn punch_end(&self, range: Range<u64>) -> Result<(), FsError> {
+        let file = &self.0;
+        file.check_writable()?;
+        if !file.shared.is_timed() {
+            return self.apply(&Changes { size: Some(range.start), ..Changes::default() }).await;
+        }
+        file.forget_size();
+        let size_after = |size: u64| if size <= range.end { size.min(range.start) } else { size };
+        file.punch_timed(range.clone(), size_after).await.inspect(|()| file.forget_size())
     }
 }
 
@@ -110,8 +127,9 @@ impl<T: Store> OpenFile<T> {
         range.start.max(self.first_block())..range.end.min(ARRAY_BYTES_MAX)
     }
 
-    /// A range on more shards than one transaction takes is removed from some of them at a time.
-    async fn punch_timed(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
+    /// A range on more shards than one transaction takes is removed from some of them at a time. The last transaction
+    /// stores the size that `size_after` makes of the present one.
+    async fn punch_timed(&self, range: Range<u64>, size_after: impl Fn(u64) -> u64) -> Result<(), FsError> {
         let (beyond, mut shards_done) = (self.in_array(&range), 0);
         loop {
             let found = self.entry().await?;
@@ -119,7 +137,17 @@ impl<T: Store> OpenFile<T> {
             let has_array = entry.has_array(&self.shared);
             // Without its last bytes the array would not tell any more how long the file is.
             let reached = if has_array { self.array().size(Epoch::MAX).await? } else { 0 };
-            let size = entry.inode.size.max(reached).max(size_min).to_le_bytes();
+            let (punches, next) = match has_array && !beyond.is_empty() {
+                true => self.array().steps_to_punch_some(beyond.clone(), shards_done).await?,
+                false => (Vec::new(), None),
+            };
+            let size_now = entry.inode.size.max(reached);
+            let (size, mut cut) =
+                (if next.is_none() { size_after(size_now) } else { size_now }, entry.inode.clone());
+            if size < size_now {
+                cut.note_cut();
+            }
+            let (size, mode) = (size.to_le_bytes(), cut.fields_unlike(&entry.inode));
             let (first, now) = (punched(entry.stored.first(), &range), self.now().to_le_bytes());
             let changed = entry.inode.next_change(self.now()).to_le_bytes();
             // It is dense no more.
@@ -136,10 +164,7 @@ impl<T: Store> OpenFile<T> {
                 same.push(akey::DATA);
                 steps.push(entry.at.step_to_clear(&[akey::DATA])?);
             }
-            let (punches, next) = match has_array && !beyond.is_empty() {
-                true => self.array().steps_to_punch_some(beyond.clone(), shards_done).await?,
-                false => (Vec::new(), None),
-            };
+            records.extend(records_of(&mode));
             steps.extend(punches);
             if self.try_change(&found, (&same, &records), steps).await? {
                 let Some(next) = next else { return Ok(()) };

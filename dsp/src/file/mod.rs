@@ -16,7 +16,7 @@ use crate::{
     error::shown,
     format::{inode::akeys_without_data, layout::FileOptions, stored::Stored},
     fs::{Shared, Store, locks::Turn},
-    timed::{opening::Promised, remembered::Remembered, sizes::StoredSize, uses::InUse},
+    timed::{closing::Times, opening::Promised, remembered::Remembered, sizes::StoredSize, uses::InUse},
 };
 
 mod contents;
@@ -33,7 +33,7 @@ pub(crate) use writing::truncate;
 pub const FILE_BYTES_MAX: u64 = ARRAY_BYTES_MAX >> 1;
 /// Largest file that is read as a whole, in bytes: a file may state any size, and hold next to nothing.
 pub const WHOLE_FILE_BYTES_MAX: u64 = 1 << 30;
-/// Most bytes that one append writes in a timed container: they come together, or not at all.
+/// Most bytes of an append that come together, or not at all, in a timed container. A longer one appears in parts of this size.
 pub const APPEND_BYTES_MAX: usize = 256 << 10;
 /// Most bytes that a file system may store with an entry.
 pub(crate) const FIRST_BLOCK_BYTES_MAX: u32 = 64 << 10;
@@ -79,12 +79,14 @@ pub(crate) struct OpenFile<T> {
     /// See [`File::size_seen`].
     pub(crate) size_seen: Cell<u64>,
     is_regular: bool,
+    /// In a received container: the time of change that it had when it was opened. A later snapshot may have other bytes.
+    pub(crate) version: Option<u64>,
     pub(crate) remembered: Remembered<T>,
     pub(crate) promised: Promised<T>,
 }
 
 /// A write to the array, from before it looks at [`OpenFile::writing`] until it has noted how far it reached.
-struct ArrayWrite<'a>(&'a Cell<usize>);
+pub(crate) struct ArrayWrite<'a>(&'a Cell<usize>);
 
 impl<'a> ArrayWrite<'a> {
     fn begin(writes: &'a Cell<usize>) -> Self {
@@ -124,7 +126,7 @@ impl<T: Store> File<T> {
     /// Opens the file that an entry of `parent` is, as its attributes were just read. No request is made.
     ///
     /// Until its first write beyond the first block, nobody knows of this handle. If another client moves the file meanwhile, writes may
-    /// fail with [`FsError::NotFound`]. [`write_chunk`](Self::write_chunk) still writes, but mounts that cache the file do not notice.
+    /// fail with [`FsError::NotFound`].
     /// A handle from [`Directory::open`] follows its file.
     pub fn open(parent: &Directory<T>, name: &[u8], inode: &Inode) -> Result<Self, FsError> {
         match inode.file_type {
@@ -132,10 +134,16 @@ impl<T: Store> File<T> {
             FileType::Symlink => return Err(FsError::Loop(shown(name))),
             FileType::File => {}
         }
-        let shared = &parent.shared;
-        let place =
-            if inode.is_in_table() { shared.linked_place(inode.object) } else { parent.place_of(name) };
-        Self::at(shared, place, inode)
+        Self::at(&parent.shared, parent.place_of_inode(name, inode), inode)
+    }
+
+    /// Like [`open`](Self::open), for a caller that begins the file's use next unless it is protected.
+    pub(crate) fn reopen(parent: &Directory<T>, name: &[u8], inode: &Inode) -> Result<Self, FsError> {
+        let file = Self::open(parent, name, inode)?;
+        if Rc::strong_count(&file.0) > 1 {
+            file.0.reopen_at(parent.place_of_inode(name, inode));
+        }
+        Ok(file)
     }
 
     /// Opens the file whose inode lies at `place`.
@@ -145,7 +153,9 @@ impl<T: Store> File<T> {
             true => shared.opened(inode.object),
             false => shared.open_files.borrow().get(&key),
         };
-        if let Some(open) = open.filter(|open| open.object == inode.object) {
+        if let Some(open) =
+            open.filter(|open| open.object == inode.object && open.is_of_version(inode.changed))
+        {
             return Ok(Self(open));
         }
         let open = OpenFile::new(shared, inode.object, Some(place), inode.options, inode.changed)?;
@@ -297,27 +307,23 @@ impl<T: Store> File<T> {
             let result = file.write_from_first_block(offset as usize, &data, &mut written).await;
             return (data.end(), written, result);
         }
-        let _write = ArrayWrite::begin(&file.writes);
         // The entry first: in no epoch does the array reach beyond what the entry admits.
-        match file.begin_writing().await.and_then(|()| file.shared.ticket()) {
-            Ok(ticket) => file.write_array(ticket.epoch(), offset, data).await,
+        match file.begin_array_write().await.and_then(|write| Ok((write, file.shared.ticket()?))) {
+            Ok((_write, ticket)) => file.write_array(ticket.epoch(), offset, data).await,
             Err(error) => (data, 0, Err(error)),
         }
     }
 
     /// Writes the buffer's bytes in use where the file ends, gives the buffer back, and tells where they are. No two appends write
-    /// to the same place, whoever makes them. In a timed container more than [`APPEND_BYTES_MAX`] are not written at once: the
-    /// range says how many were, and the next append goes on.
+    /// to the same place, whoever makes them. In a timed container one call writes up to 16 MiB in one piece. It writes fewer
+    /// than it was given if the pool fills, or if a fault lets another append come between. The range says how many.
     #[boxed]
     pub async fn append(&self, data: IoBuffer) -> (IoBuffer, Result<Range<u64>, FsError>) {
         let _one = self.0.appending.acquire().await;
         if self.0.shared.is_timed() {
             let written = match self.0.check_writable() {
                 Ok(()) if data.is_empty() => self.size().await.map(|size| size..size),
-                Ok(()) => {
-                    let part = &data.as_slice()[..data.len().min(APPEND_BYTES_MAX)];
-                    self.0.append_timed(part).await.map(|offset| offset..offset + part.len() as u64)
-                }
+                Ok(()) => self.0.append_timed(data.as_slice()).await,
                 Err(error) => Err(error),
             };
             return (data, written);
@@ -338,11 +344,7 @@ impl<T: Store> File<T> {
         let _write = ArrayWrite::begin(&self.0.writes);
         // No mount caches the data of a file whose entry says that it is being written.
         let begun = match self.0.check_writable() {
-            Ok(()) if self.0.shared.is_timed() => self
-                .0
-                .begin_writing()
-                .await
-                .or_else(|error| if self.0.was_left_behind(&error) { Ok(()) } else { Err(error) }),
+            Ok(()) if self.0.shared.is_timed() => self.0.begin_writing().await,
             checked => checked,
         };
         let ticket = match begun.and_then(|()| self.0.shared.ticket()) {
@@ -368,7 +370,7 @@ impl<T: Store> File<T> {
             // Somebody else had it open. If he closes it at the same time, one of both finds nobody.
             file.in_use.borrow_mut().take();
             shared.end_use(file.object).await;
-            let _ = file.store_size_timed(false, true, 0).await;
+            let _ = file.store_size_timed(Times::Others, true, 0).await;
         }
         let object = file.object;
         drop(file);
@@ -424,6 +426,11 @@ impl<T> OpenFile<T> {
             && self.place.borrow().is_some()
     }
 
+    /// Whether it may read an entry with this time of change.
+    pub(crate) fn is_of_version(&self, changed: u64) -> bool {
+        self.version.is_none_or(|version| version == changed)
+    }
+
     /// This process is about to cut the file, or has done so.
     pub(crate) fn forget_size(&self) {
         self.size_seen.set(0);
@@ -472,6 +479,7 @@ impl<T: Store> OpenFile<T> {
             changed: Cell::new(changed),
             size_seen: Cell::new(0),
             is_regular: true,
+            version: shared.targets.is_copy().then_some(changed),
             remembered: Remembered::new(changed),
             promised: Promised::default(),
         })
@@ -538,7 +546,7 @@ impl<T: Store> OpenFile<T> {
         self.is_marked.set(true);
         let again = async || Ok(self.content_now(Epoch::MAX, akeys_without_data()).await?.stored_size());
         // The content may be that of a promise, and so of any age.
-        self.shared.size_of_marked(&self.array, (content.stored_size(), Time(0)), again).await
+        Ok(self.shared.size_of_marked(&self.array, (content.stored_size(), Time(0)), again).await?.size)
     }
 
     pub(crate) async fn lock(&self) -> Result<(Place<T>, Turn), FsError> {

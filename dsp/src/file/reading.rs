@@ -46,7 +46,8 @@ impl<T: Store> File<T> {
         if let Some(within) = self.0.read_from_memory(offset, &mut room) {
             return (room, Ok(within));
         }
-        let (room, seen) = self.0.look(offset, room, EntryRead::Beside).await;
+        let when = if self.0.version.is_some() { EntryRead::After } else { EntryRead::Beside };
+        let (room, seen) = self.0.look(offset, room, when).await;
         match seen {
             // What was a gap when its target was asked may be written by the time that the size was.
             Ok(seen) if (seen.has_gap || seen.is_new) && self.0.shared.tells_uses() => {
@@ -73,8 +74,8 @@ impl<T: Store> File<T> {
         }
         let before = file.changed.get();
         let is_new = async || match file.content_now(epoch, akeys_without_data()).await {
-            Err(error) if file.was_left_behind(&error) => Ok(false),
-            content => content.map(|content| file.note_change(before, &content)),
+            Err(error) if file.was_left_behind(&error) && file.version.is_none() => Ok(false),
+            content => file.same_version(content).map(|content| file.note_change(before, &content)),
         };
         let (room, read) = match both(file.array.read(epoch, offset, room), is_new()).await {
             ((room, _), Err(error)) => return (room, Err(error)),
@@ -83,7 +84,10 @@ impl<T: Store> File<T> {
         };
         let checked = match read {
             // See `EntryRead::After`.
-            Ok(read) if read.extents.iter().any(|extent| extent.kind != ExtentKind::Data) => {
+            Ok(read)
+                if file.version.is_some()
+                    || read.extents.iter().any(|extent| extent.kind != ExtentKind::Data) =>
+            {
                 is_new().await.map(drop)
             }
             read => read.map(drop).map_err(FsError::from),
@@ -157,7 +161,7 @@ impl<T: Store> OpenFile<T> {
                 }
             }
         };
-        let (read, content) = match (read, content) {
+        let (read, content) = match (read, self.same_version(content)) {
             (Ok(read), Ok(content)) => (read, content),
             (Err(error), _) => return (room, Err(error.into())),
             (_, Err(error)) => return (room, Err(error)),
@@ -187,6 +191,14 @@ impl<T: Store> OpenFile<T> {
             && (stored < head.min(within) || gaps().any(|gap: &Extent| gap.range.start < size));
         let is_new = self.note_change(before, &content) && read.is_some();
         (room, Ok(Seen { within, has_gap, is_new }))
+    }
+
+    /// Refuses the entry of a received file that a later snapshot has changed. Its reader would get parts of both.
+    fn same_version(&self, content: Result<Content, FsError>) -> Result<Content, FsError> {
+        match content? {
+            content if self.is_of_version(content.changed) => Ok(content),
+            _ => Err(FsError::NotFound("a newer snapshot has changed the file; open it again".to_owned())),
+        }
     }
 
     /// Whether the entry has changed since it had the time `before`.

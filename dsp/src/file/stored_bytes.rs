@@ -16,7 +16,7 @@ const BLOCK_BYTES: u64 = 4096;
 const PROBES: u64 = 8;
 /// A sparse file is measured in so many windows of so many bytes. For a larger one they are a sample.
 const WINDOWS: u64 = 64;
-const WINDOW_BYTES: u64 = 16 << 20;
+pub(crate) const WINDOW_BYTES: u64 = 16 << 20;
 /// A cell is fragmented if one reply names the extents of fewer bytes than this. That reply is the sample for the rest of the cell.
 const FRAGMENTED_BYTES: u64 = 256 << 10;
 

@@ -14,7 +14,7 @@ use crate::{
         layout::akey,
     },
     fs::{Store, locks::Turn},
-    timed::{flags_of, remembered::ASSUMED_END},
+    timed::{closing::Times, flags_of, remembered::ASSUMED_END},
 };
 
 impl<T: Store> OpenFile<T> {
@@ -76,14 +76,25 @@ impl<T: Store> OpenFile<T> {
         (data, written, result.map_err(FsError::from))
     }
 
+    /// Marks the file. This handle's close leaves the mark while the result lasts.
+    pub(crate) async fn begin_array_write(&self) -> Result<ArrayWrite<'_>, FsError> {
+        let write = ArrayWrite::begin(&self.writes);
+        self.begin_writing().await.map(|()| write)
+    }
+
+    /// Whether the entry has the mark, and keeps it whatever others do.
+    fn holds_mark(&self) -> bool {
+        self.writing.get() && self.unstored_use().is_none()
+    }
+
     /// Notes in the entry that the array may reach beyond the stored size.
     pub(super) async fn begin_writing(&self) -> Result<(), FsError> {
-        if self.writing.get() {
+        if self.holds_mark() {
             return Ok(());
         }
         if self.shared.is_timed() {
             let _one = self.marking.acquire().await;
-            if !self.writing.get() {
+            if !self.holds_mark() {
                 self.begin_writing_timed(true).await?;
                 self.writing.set(true);
             }
@@ -164,7 +175,10 @@ impl<T: Store> OpenFile<T> {
                 self.writing.set(false);
             }
             let stored = match self.store_size_alone(changed, ends, leaves()).await {
-                Ok(false) => self.store_size_timed(changed, ends, self.user()).await,
+                Ok(false) => {
+                    self.store_size_timed(if changed { Times::Own } else { Times::Others }, ends, self.user())
+                        .await
+                }
                 stored => stored.map(drop),
             };
             return match stored {

@@ -16,6 +16,7 @@ use crate::{
         layout::{self, WRITING},
         stored::flags_in,
     },
+    timed::closing::Times,
     timed::{is_outdated, transaction::Transaction},
 };
 
@@ -49,7 +50,7 @@ impl<E: Env> Fs<Container<E>> {
         let clear = async |MarkedEntry(spot): &MarkedEntry| {
             let found = shared.read(&shared.place_at(spot)?, Epoch::MAX, akeys_without_data()).await?;
             let Some(found) = found.filter(|found| found.inode.writing) else { return Ok(()) };
-            match File::at(shared, found.at, &found.inode)?.0.store_size_timed(false, true, 0).await {
+            match File::at(shared, found.at, &found.inode)?.0.store_size_timed(Times::Kept, true, 0).await {
                 Err(FsError::NotFound(_)) => Ok(()),
                 stored => stored,
             }

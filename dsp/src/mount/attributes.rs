@@ -277,7 +277,10 @@ impl<E: Env> Inner<E> {
         } else if inode.writing {
             let array = Array::open(&self.shared.targets, inode.object)?;
             let again = async || Ok(StoredSize::of(&self.contents(node).await?.0.inode));
-            inode.size = self.shared.size_of_marked(&array, (StoredSize::of(&inode), asked), again).await?;
+            self.shared
+                .size_of_marked(&array, (StoredSize::of(&inode), asked), again)
+                .await?
+                .apply(&mut inode);
             stored_bytes = rounded(inode.size);
         } else {
             (stored_bytes, believed) = self.stored_bytes(node, &inode, !contents.first.is_empty()).await?;

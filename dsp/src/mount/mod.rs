@@ -12,7 +12,8 @@
 //!
 //! * What one process has written, every other sees when the call has returned.
 //! * Before the library reads or changes a node, all that was gathered for it is stored.
-//! * An open file is in use at its home, or under a lease. Its use begins before that lease is given back.
+//! * An open file is in use at its home, or under a lease. Its use begins before that lease is given back, and is
+//!   stored by then if the file was written.
 //! * A change is gathered only within the mount's credit, so it finds room.
 //! * Gathered changes that cannot be stored are reported: to the next write, sync and close of their file, and to the log.
 //!
@@ -115,7 +116,7 @@ struct Inner<E: Env> {
     dropped_at: Rc<Cell<u64>>,
     /// Nodes with changes to store, and since when.
     dirty: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
-    /// Open files that are not in use at their homes yet, and since when.
+    /// Open files whose use has yet to begin at their homes, or to be stored there, and since when.
     young: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
     /// A young file's use could not begin. While there are young files, an open then asks at once, and so hears of a limit.
     are_uses_refused: Cell<bool>,

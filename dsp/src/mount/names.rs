@@ -396,7 +396,7 @@ impl<E: Env> Inner<E> {
         opens: bool,
     ) -> Result<Node<E>, FsError> {
         let (shared, inode, naming) = (&self.shared, &contents.inode, self.begin_naming(parent, name).await?);
-        let in_use = opens.then(|| shared.uses.begin(inode.object, shared.options.random));
+        let in_use = opens.then(|| shared.use_of(inode.object));
         shared.end_uses_soon();
         let own_lease = match inode.kind {
             Kind::Directory => self.lease_of_new(parent, name, inode, Mode::Read).await?,

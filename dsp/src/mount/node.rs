@@ -191,7 +191,10 @@ pub(super) struct Data<E: Env> {
     pub(super) writes: Cell<u32>,
     /// The stored entry has the mark, and keeps it while there are such writes.
     pub(super) is_marked: Cell<bool>,
+    /// When it was written last since its first open; 0 if never.
     pub(super) written_at: Cell<Time>,
+    /// It was written under a lease, so its use has to be stored.
+    pub(super) is_written: Cell<bool>,
     pub(super) appending: Rc<Semaphore>,
     /// When the mark of other writers may be looked at again.
     pub(super) tidy_at: Cell<Time>,
@@ -303,6 +306,7 @@ impl<E: Env> Node<E> {
                 writes,
                 is_marked,
                 written_at,
+                is_written: Cell::new(false),
                 appending,
                 tidy_at,
                 estimate: Cell::new(None),
@@ -313,6 +317,11 @@ impl<E: Env> Node<E> {
     /// The object of the file or folder.
     pub fn object(&self) -> ObjectId {
         self.0.object
+    }
+
+    /// Of an open file in a received container: the time of change that reads insist on. An open that finds another one replaces it.
+    pub fn version(&self) -> Option<u64> {
+        self.0.data.handle.borrow().as_ref()?.0.version
     }
 
     pub(super) fn folder(&self) -> Result<&Folder<E>, FsError> {

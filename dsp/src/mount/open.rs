@@ -3,10 +3,13 @@
 use std::rc::Rc;
 
 use daos_dsr::client::Container;
-use daos_xstream::{Bug, Clock, Env, boxed};
+use daos_xstream::{Bug, Clock, Env, Time, boxed};
 
-use super::{Inner, Mount, Node, Seen, storing::Reach};
-use crate::{File, FsError, lease::Mode};
+use super::{
+    Inner, Mount, Node, Seen,
+    storing::{Reach, is_away},
+};
+use crate::{File, FsError, file::stored_bytes::WINDOW_BYTES, lease::Mode};
 
 impl<E: Env> Mount<E> {
     /// Opens a regular file. It lasts until it is closed as often as it was opened, whatever becomes of its names.
@@ -31,7 +34,13 @@ impl<E: Env> Mount<E> {
         }
         inner.young.borrow_mut().remove(&node.object());
         node.0.has_lost.set(false);
-        node.with_cached(|cached| (cached.ahead, cached.stored_bytes) = Default::default());
+        data.is_written.set(false);
+        let was_written = data.written_at.take() != Time::default();
+        node.with_cached(|cached| {
+            cached.ahead = None;
+            // Overwrites have made the count too high. A large file keeps it until its lease ends, because measuring it is dear.
+            cached.stored_bytes.take_if(|_| was_written && cached.now.inode.size <= WINDOW_BYTES);
+        });
         let Some(file) = data.handle.take() else { return flushed };
         let close = async {
             // The end of its use may remove an orphan, and a later store would bring it back.
@@ -73,10 +82,15 @@ impl<E: Env> Inner<E> {
         let asked = self.env.clock().recent();
         let known = self.contents(node).await?;
         known.0.inode.check_regular(&node.0.name.borrow().1)?;
-        if node.handle().is_none() {
-            let file = File::at(&self.shared, node.0.at.borrow().clone(), &known.0.inode)?;
-            self.keep_handle(node, file);
-        }
+        let at = node.0.at.borrow().clone();
+        let file = match node.handle().filter(|file| file.0.is_of_version(known.0.inode.changed)) {
+            Some(file) => {
+                file.0.reopen_at(at);
+                file
+            }
+            None => File::at(&self.shared, at, &known.0.inode)?,
+        };
+        self.keep_handle(node, file);
         if self.are_uses_refused.get() || !self.is_kept_by_lease(node) {
             Box::pin(self.begin_use(node)).await?;
         }
@@ -96,10 +110,33 @@ impl<E: Env> Inner<E> {
 
     pub(super) fn keep_handle(self: &Rc<Self>, node: &Node<E>, file: File<Container<E>>) {
         if self.shared.tells_uses() && !file.0.is_protected() {
-            self.young.borrow_mut().insert(node.object(), (node.clone(), self.now()));
-            self.tend();
+            self.note_young(node);
         }
         node.0.data.handle.replace(Some(file));
+    }
+
+    fn note_young(self: &Rc<Self>, node: &Node<E>) {
+        self.young.borrow_mut().entry(node.object()).or_insert_with(|| (node.clone(), self.now()));
+        self.tend();
+    }
+
+    /// An open file is being written under its lease. Its use is stored before that lease ends.
+    pub(super) fn note_writer(self: &Rc<Self>, node: &Node<E>) {
+        if !node.0.data.is_written.get() && node.handle().is_some_and(|file| !file.0.is_use_stored()) {
+            node.0.data.is_written.set(true);
+            self.note_young(node);
+        }
+    }
+
+    /// Stores the use of a file that was written. If a full pool refuses that, it is used as a reader's is, so that it can be removed.
+    async fn store_use(&self, node: &Node<E>, file: &File<Container<E>>) -> Result<(), FsError> {
+        if node.0.data.is_written.get() {
+            match Box::pin(file.0.claim_to_write()).await {
+                Err(FsError::Storage(error)) if !is_away(&error) => node.0.data.is_written.set(false),
+                stored => stored?,
+            }
+        }
+        Ok(())
     }
 
     /// Has the home of an open file know of this mount. Fails if the file has gone before.
@@ -107,6 +144,7 @@ impl<E: Env> Inner<E> {
         let Some(file) = node.handle().filter(|_| self.young.borrow().contains_key(&node.object())) else {
             return Ok(());
         };
+        self.store_use(node, &file).await?;
         if !Box::pin(file.0.begin_use()).await? {
             return Err(FsError::NotFound("the file was removed".to_owned()));
         }
@@ -117,7 +155,10 @@ impl<E: Env> Inner<E> {
     /// The same under a lease, where the file cannot have gone. The file stays young if that fails.
     pub(super) async fn claim(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
         let claimed = match node.handle() {
-            Some(file) => file.0.claim().await,
+            Some(file) => match self.store_use(node, &file).await {
+                Ok(()) => file.0.claim().await,
+                refused => refused,
+            },
             None => Ok(()),
         };
         self.are_uses_refused.update(|before| before || claimed.is_err());
@@ -128,7 +169,10 @@ impl<E: Env> Inner<E> {
     }
 
     fn note_used(&self, node: &Node<E>) {
-        if node.handle().is_some_and(|file| file.0.is_protected()) {
+        let is_enough = |file: File<Container<E>>| {
+            file.0.is_protected() && (file.0.is_use_stored() || !node.0.data.is_written.get())
+        };
+        if node.handle().is_some_and(is_enough) {
             self.young.borrow_mut().remove(&node.object());
         }
     }

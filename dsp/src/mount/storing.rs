@@ -35,6 +35,12 @@ use crate::{
 const PAUSE: Duration = Duration::from_millis(100);
 const PARENT_IS_KEPT: &str = "a folder with gathered names is dirty, and so is kept";
 
+/// Whether a call has failed because its target is away.
+pub(super) fn is_away(error: &DsrError) -> bool {
+    const AWAY: [Status; 3] = [Status::TIMED_OUT, Status::TRY_AGAIN, Status::SHUTTING_DOWN];
+    matches!(error, DsrError::Target { status, .. } if AWAY.contains(&Status(*status)))
+}
+
 /// How much of a node is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reach {
@@ -159,13 +165,10 @@ impl<E: Env> Inner<E> {
         &self,
         step: impl AsyncFn() -> Result<R, FsError>,
     ) -> Result<R, FsError> {
-        const AWAY: [Status; 3] = [Status::TIMED_OUT, Status::TRY_AGAIN, Status::SHUTTING_DOWN];
         loop {
             match step().await {
                 Err(FsError::Storage(DsrError::StaleMap { .. })) => {}
-                Err(FsError::Storage(DsrError::Target { status, .. })) if AWAY.contains(&Status(status)) => {
-                    self.pause().await;
-                }
+                Err(FsError::Storage(error)) if is_away(&error) => self.pause().await,
                 done => return done,
             }
         }

@@ -94,6 +94,7 @@ impl<E: Env> Inner<E> {
             return Err(FsError::TooLarge(shown(&node.0.name.borrow().1)));
         }
         node.0.data.written_at.set(self.now());
+        self.note_writer(node);
         node.with_cached(|cached| cached.ahead = Default::default());
         self.note_dirty(node, gathers);
         let head = self.shared.first_block().saturating_sub(offset).min(data.len() as u64) as usize;
@@ -205,9 +206,9 @@ impl<E: Env> Inner<E> {
             return file.write_some(offset, data.to_buffer()).await.1;
         }
         let mut written = 0;
-        for part in data.bytes.chunks(crate::APPEND_BYTES_MAX) {
-            match file.append(IoBuffer::copy_of(part)).await.1 {
-                Ok(_) => written += part.len(),
+        while written < data.bytes.len() {
+            match file.append(IoBuffer::copy_of(&data.bytes[written..])).await.1 {
+                Ok(range) => written += (range.end - range.start) as usize,
                 // What is in the file already must not be written again.
                 Err(_) if written > 0 => break,
                 Err(error) => return Err(error),

@@ -22,6 +22,7 @@ use crate::{
         flags_of,
         in_use::is_in_use,
         is_outdated,
+        sizes::Reached,
         timed_file::{STATE, has_held},
         uses::UseState,
     },
@@ -32,6 +33,17 @@ pub const KEPT_MARK: Defect = Defect::Named("kept-mark");
 
 /// After so many refusals the mark stays, and a later close takes it away.
 const REFUSALS_MAX: u32 = 8;
+
+/// Which writes the times of an entry lack.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Times {
+    /// Those of this handle, and maybe of others.
+    Own,
+    /// At most those of others, who have died.
+    Others,
+    /// None: the array was changed to restore a state.
+    Kept,
+}
 
 fn is_used(outcome: &Result<(), FsError>) -> bool {
     matches!(outcome, Err(FsError::Storage(error)) if is_in_use(error))
@@ -62,12 +74,16 @@ impl<T: Store> OpenFile<T> {
         &self,
         entry: &Read<T>,
         changed: bool,
-        size: Option<(u64, Step<'static>)>,
+        size: Option<(Reached, Step<'static>)>,
         sole: &[u16],
     ) -> Result<(), FsError> {
-        let time = self.time_of_writes(entry.inode.modified);
+        // A writer that has died has left its time with the array alone.
+        let unstored =
+            size.as_ref().map(|(reached, _)| reached.written_at).filter(|at| *at > entry.inode.changed);
+        let time = changed.then(|| self.time_of_writes(entry.inode.modified)).max(unstored);
+        let (changed, time) = (time.is_some(), time.unwrap_or_default());
         let (modified, later) = (time.to_le_bytes(), entry.inode.next_change(time).to_le_bytes());
-        let (size, unused) = size.map(|(size, unused)| (size.to_le_bytes(), unused)).unzip();
+        let (size, unused) = size.map(|(reached, unused)| (reached.size.to_le_bytes(), unused)).unzip();
         let flags = flags_of(entry.inode.options, false);
         let mut records: Vec<Record<'_>> = Vec::new();
         if changed {
@@ -76,7 +92,7 @@ impl<T: Store> OpenFile<T> {
         if let Some(size) = &size {
             records.extend([(akey::SIZE, &size[..]), (akey::FLAGS, &flags)]);
         }
-        self.change(entry, (STATE, &records), Vec::from_iter(unused), sole).await?;
+        self.change(entry, (STATE, &records), Vec::from_iter(unused), (sole, None)).await?;
         self.set_marked(size.is_none() && entry.inode.writing);
         Ok(())
     }
@@ -101,7 +117,8 @@ impl<T: Store> OpenFile<T> {
         // An open of the file from here on begins its own use.
         ending.iter().for_each(|in_use| in_use.state.set(UseState::Ending));
         let sole = [flags::UNREAD, if ending.is_some() { flags::ENDS_USE } else { 0 }];
-        let stored = self.store(&entry, changed, Some((size, unused)), &sole).await;
+        let stored =
+            self.store(&entry, changed, Some((Reached { size, written_at: 0 }, unused)), &sole).await;
         self.remembered.end_sole();
         let is_made = !is_used(&stored) && has_held(stored)?;
         ending
@@ -110,20 +127,21 @@ impl<T: Store> OpenFile<T> {
         Ok(is_made)
     }
 
-    /// Stores the time of the last change, if the file was `changed`. If this mount `ends` to write, and nobody else has the file
+    /// Stores these `times`. If this mount `ends` to write, and nobody else has the file
     /// open, also its size, and that nobody writes any more. Then one request tells others all about it.
     pub(crate) async fn store_size_timed(
         &self,
-        changed: bool,
+        times: Times,
         mut ends: bool,
         user: u64,
     ) -> Result<(), FsError> {
+        let changed = times == Times::Own;
         let (user, mut refusals, mut first_seen) = (self.shared.user_or_new(user), 0, None);
         while changed || ends {
             let entry = self.entry().await?;
             let inode = &entry.inode;
             if changed && !inode.writing {
-                // Others took the file for closed, and its size for final: an engine that crashes forgets who has just opened it.
+                // A rollback has taken the mark away, or a crash has forgotten a use of release 0.4.0.
                 self.begin_writing_timed(false).await?;
                 continue;
             }
@@ -145,8 +163,10 @@ impl<T: Store> OpenFile<T> {
             }
             let stored = match alone {
                 Some(step) => {
-                    let size = inode.size.max(self.array().size(Epoch::MAX).await?);
-                    self.store(&entry, changed, Some((size, step)), &[0, flags::UNREAD]).await
+                    let end = self.array().end(Epoch::MAX).await?;
+                    let written_at = if times == Times::Kept { 0 } else { end.written_at };
+                    let reached = Reached { size: inode.size.max(end.size), written_at };
+                    self.store(&entry, changed, Some((reached, step)), &[0, flags::UNREAD]).await
                 }
                 None => self.store(&entry, changed, None, &[]).await,
             };

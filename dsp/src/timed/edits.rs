@@ -107,7 +107,7 @@ impl<T: Store> Seen<T> {
     /// Opens the file that was seen. `None` if it has lost the name meanwhile.
     #[boxed]
     pub async fn open(&self) -> Result<Option<File<T>>, FsError> {
-        let file = File::open(&self.directory, &self.name, &self.file()?.inode)?;
+        let file = File::reopen(&self.directory, &self.name, &self.file()?.inode)?;
         Ok(file.0.begin_use().await?.then_some(file))
     }
 

@@ -6,6 +6,7 @@
 //!   away that somebody still reads.
 //! * Who removes or moves a file that nobody uses, says so in the transaction. It is refused if somebody does. Then the file is
 //!   moved to the [orphans](crate::format::layout::orphans_object) instead of removed, and a note says where it is now.
+//! * The use of a writer is stored no later than its first write is acknowledged, or its write lease ends. So no crash forgets it.
 //! * The target removes an orphan when its last user has closed it, or is dead.
 
 use std::rc::Rc;
@@ -39,6 +40,43 @@ impl<T: Store> OpenFile<T> {
     pub(crate) fn is_protected(&self) -> bool {
         self.in_use.borrow().as_ref().is_some_and(|in_use| in_use.state.get() == UseState::Held)
             && !self.may_be_gone.get()
+    }
+
+    /// Its use, if that has begun and a crash could forget it.
+    pub(crate) fn unstored_use(&self) -> Option<Rc<InUse>> {
+        let in_use = self.in_use.borrow();
+        in_use
+            .as_ref()
+            .filter(|in_use| in_use.state.get() == UseState::Held && !in_use.is_stored.get())
+            .cloned()
+    }
+
+    /// Whether it has a use that no crash forgets.
+    pub(crate) fn is_use_stored(&self) -> bool {
+        self.in_use
+            .borrow()
+            .as_ref()
+            .is_some_and(|in_use| in_use.state.get() == UseState::Held && in_use.is_stored.get())
+    }
+
+    /// The file is opened once more, and was just found at `place`. If a crash may have forgotten its use, that has to begin again.
+    pub(crate) fn reopen_at(&self, place: Place<T>) {
+        if self.unstored_use().is_some_and(|in_use| in_use.is_doubtful(&self.shared)) {
+            self.may_be_gone.set(true);
+            self.place.replace(Some(place));
+        }
+    }
+
+    /// Like [`claim`](Self::claim), and no crash forgets the use.
+    pub(crate) async fn claim_to_write(&self) -> Result<(), FsError> {
+        if !self.is_use_stored() {
+            self.may_be_gone.set(!self.is_protected());
+            let in_use = self.shared.use_of(self.object());
+            self.in_use.replace(Some(in_use.clone()));
+            in_use.store(&self.shared).await?;
+        }
+        self.may_be_gone.set(false);
+        Ok(())
     }
 
     /// Keeps others from removing the data of a file that was found. False if it has gone meanwhile.
@@ -156,7 +194,7 @@ impl<T: Store> Shared<T> {
     ) -> Result<(Rc<InUse>, Option<Place<T>>), FsError> {
         self.end_uses_soon();
         // Made first: if nobody waits for the answer any more the use ends all the same.
-        let in_use = self.uses.begin(file, self.options.random);
+        let in_use = self.use_of(file);
         let told = in_use.tell(self).await?;
         if told.is_empty() {
             return Ok((in_use, None));

@@ -157,7 +157,10 @@ impl<T: Store> Directory<T> {
             return Err(FsError::Invalid("only a regular file can be without a name".to_owned()));
         }
         let (inode, xattrs) = (self.new_inode(b".", new).await?, xattrs::encode_new(&new.xattrs)?);
-        let (in_use, _) = shared.begin_use(inode.object).await?;
+        // Only its use keeps the file.
+        let in_use = shared.use_of(inode.object);
+        shared.end_uses_soon();
+        in_use.store(shared).await?;
         let encoded = inode.encode();
         let mut records = encoded.records();
         let own = records.len();

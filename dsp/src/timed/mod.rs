@@ -33,6 +33,7 @@ use crate::{
     },
 };
 
+pub(crate) mod appends;
 pub(crate) mod attempts;
 pub(crate) mod closing;
 pub(crate) mod cuts;
@@ -54,6 +55,9 @@ pub(crate) mod uses;
 
 /// The akeys that say which file an entry is, and where its bytes lie.
 pub(crate) const PLACE: &[&[u8]] = &[akey::OBJECT, akey::SIZE, akey::FLAGS, akey::EXTRA];
+
+/// A time of modification that is so close to the time of its call stands for the present.
+const PRESENT_NS: u64 = 1_000_000_000;
 
 /// Whether a transaction has to be built anew, because what it was built upon has changed.
 pub(crate) fn is_outdated(error: &DsrError) -> bool {
@@ -169,7 +173,11 @@ impl<T: Store> Directory<T> {
                     .iter()
                     .for_each(|step| transaction.add(step));
             }
-            if let Some(begins) = in_use {
+            // Whoever makes a file with bytes is a writer, whose use may begin although the transaction is refused.
+            let writer = in_use.filter(|_| inode.size > 0);
+            if let Some(writer) = writer {
+                transaction.add(&writer.step_to_store(shared)?);
+            } else if let Some(begins) = in_use {
                 let step = begins.step(shared)?;
                 begins.state.set(UseState::Held);
                 // Where one target has both, one request is enough. Otherwise the use begins first.
@@ -182,12 +190,15 @@ impl<T: Store> Directory<T> {
                 }
             }
             match transaction.commit(&shared.targets).await {
-                Ok(()) => break at,
+                Ok(()) => {
+                    writer.inspect(|writer| writer.is_stored.set(true));
+                    break at;
+                }
                 Err(error) if is_outdated(&error) => {
                     // The repetition of a transaction that was made succeeds, so no attempt of this one has begun the use.
                     let is_refused =
                         has_status(&error, Status::EXISTS) || has_status(&error, Status::CHANGED);
-                    if let Some(in_use) = in_use.filter(|_| is_refused) {
+                    if let Some(in_use) = in_use.filter(|_| is_refused && writer.is_none()) {
                         in_use.state.set(UseState::Void);
                     }
                     if taken == Taken::Presumed && has_status(&error, Status::EXISTS) {
@@ -292,12 +303,19 @@ impl<T: Store> Shared<T> {
                 Some(entry) => entry,
                 None => Rc::new(self.read_existing(place, object, Epoch::MAX, akeys).await?),
             };
-            let after = changes.applied(&place.dkey, &entry.inode, now)?;
+            let before = match entry.inode.writing && changes.size.is_none() {
+                true => Box::pin(self.with_time_of_writes(&entry.inode)).await?,
+                false => entry.inode.clone(),
+            };
+            let after = changes.applied(&place.dkey, &before, now)?;
             let mut fields = after.fields_unlike(&entry.inode);
             let (mut same, arena) = (vec![akey::OBJECT, akey::FLAGS, akey::EXTRA], Bump::new());
             same.extend(if is_remembered { &[akey::CTIME, akey::DATA][..] } else { &[] });
             // The version of the content is taken from it.
-            same.extend(changes.modified.map(|_| akey::MTIME));
+            same.extend(
+                (changes.modified.is_some() || before.modified != entry.inode.modified)
+                    .then_some(akey::MTIME),
+            );
             if let Some(xattrs) = changes.xattrs_applied(&place.dkey, entry.stored.xattrs())? {
                 same.push(akey::XATTRS);
                 fields.push((akey::XATTRS, xattrs));
@@ -351,6 +369,11 @@ impl<T: Store> Shared<T> {
                         open.remembered
                             .note_written(is_cut.then(|| entry.after(&written.records())).flatten());
                         changes.modified.inspect(|_| open.is_unchanged());
+                    }
+                    // The cut counts as the newest write of a marked file, so a chosen time is set again after it.
+                    if after.writing && changes.size.is_some() && after.modified.abs_diff(now) > PRESENT_NS {
+                        let time = Changes { modified: changes.modified, ..Changes::default() };
+                        return Box::pin(self.change_timed(place, Some(after.object), &time, now)).await;
                     }
                     return Ok(());
                 }

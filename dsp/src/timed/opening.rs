@@ -174,7 +174,7 @@ impl<T: Store> Directory<T> {
         if entry.pointer.is_some() || !shared.home_of(inode.object).is_ok_and(|home| used.is_at(home)) {
             return shared.end_unadopted(used).await.map(|()| (inode, None));
         }
-        let file = File::open(self, name, &inode)?;
+        let file = File::reopen(self, name, &inode)?;
         if shared.uses.of(inode.object).is_some() {
             // A second use would keep this mount from storing the size when it closes the file.
             let is_open = file.0.is_protected();
@@ -182,7 +182,7 @@ impl<T: Store> Directory<T> {
         }
         let (open, entry) = (&file.0, Rc::new(entry));
         open.move_to(self, name);
-        open.in_use.replace(Some(shared.uses.adopt(used)));
+        open.in_use.replace(Some(shared.uses.adopt(used, shared.targets.moment())));
         open.may_be_gone.set(false);
         open.remembered.note_read(&entry);
         open.promised.last.replace(grant.promise(&entry, true));

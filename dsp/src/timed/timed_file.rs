@@ -3,22 +3,20 @@
 //! # Invariants
 //!
 //! * Whoever writes into the first block writes back what is in it now, or tries again. So no byte of another is lost.
-//! * An append is one transaction: its bytes and the size come together. No two appends write to the same place, none leaves
-//!   a gap, and nobody sees the size without the bytes.
 //! * Before a process writes beyond the first block, the entry says that the array may reach further than the stored size.
 //!   It says so until the last process that has the file open has closed it.
+//! * A process relies on that mark only if it has set or read it while its use was stored.
 
 use std::rc::Rc;
 
 use daos_dsm::rpc::object::flags;
-use daos_dsr::client::{Change, Record, Step};
+use daos_dsr::client::{Change, Condition, Record, Step};
 use daos_types::Epoch;
 
 use crate::{
     FsError, Inode,
     directory::{Place, entry::Read},
-    error::shown,
-    file::{FILE_BYTES_MAX, OpenFile},
+    file::OpenFile,
     format::{inode::AKEYS, layout::akey},
     fs::Store,
     timed::{flags_of, is_outdated, sizes::StoredSize},
@@ -53,7 +51,7 @@ impl<T: Store> OpenFile<T> {
     }
 
     /// The entry on which to build a change whose conditions include [`STATE`]: the remembered one, if that is `useful`.
-    async fn basis(&self, useful: impl FnOnce(&Inode) -> bool) -> Result<Rc<Read<T>>, FsError> {
+    pub(super) async fn basis(&self, useful: impl FnOnce(&Inode) -> bool) -> Result<Rc<Read<T>>, FsError> {
         self.place()?;
         match self.remembered.entry().filter(|entry| useful(&entry.inode)) {
             Some(entry) => Ok(entry),
@@ -69,8 +67,10 @@ impl<T: Store> OpenFile<T> {
         let mut inode = entry.inode.clone();
         if inode.writing {
             let again = async || Ok(StoredSize::of(&self.entry().await?.inode));
-            inode.size =
-                self.shared.size_of_marked(self.array(), (StoredSize::of(&inode), asked), again).await?;
+            self.shared
+                .size_of_marked(self.array(), (StoredSize::of(&inode), asked), again)
+                .await?
+                .apply(&mut inode);
         }
         first.resize(inode.size.min(self.first_block()) as usize, 0);
         Ok((inode, first))
@@ -83,10 +83,25 @@ impl<T: Store> OpenFile<T> {
         change: (&[&'static [u8]], &[Record<'_>]),
         steps: Vec<Step<'_>>,
     ) -> Result<bool, FsError> {
-        has_held(self.change(entry, change, steps, &[]).await)
+        self.try_write(entry, change, steps, (&[], None)).await
     }
 
-    /// The same for a change that may mark the file. If it does, this handle becomes the sole writer.
+    /// Like [`change`](Self::change), for a writer: its use is stored with the change. False if the entry has changed.
+    pub(super) async fn try_write(
+        &self,
+        entry: &Read<T>,
+        change: (&[&'static [u8]], &[Record<'_>]),
+        mut steps: Vec<Step<'_>>,
+        terms: (&[u16], Option<Condition<'static>>),
+    ) -> Result<bool, FsError> {
+        let in_use = self.unstored_use();
+        steps.extend(in_use.as_ref().map(|in_use| in_use.step_to_store(&self.shared)).transpose()?);
+        let is_made = has_held(self.change(entry, change, steps, terms).await)?;
+        in_use.filter(|_| is_made).inspect(|in_use| in_use.is_stored.set(true));
+        Ok(is_made)
+    }
+
+    /// Makes a change that may mark the file. If it does, this handle becomes the sole writer.
     async fn try_mark(
         &self,
         entry: &Read<T>,
@@ -95,27 +110,34 @@ impl<T: Store> OpenFile<T> {
         // A handle that has written and finds no mark may have left bytes beyond the stored size.
         let arms = !entry.inode.writing && !self.may_have_written();
         let sole: &[u16] = if arms { &[flags::ARMS] } else { &[] };
-        let is_made = has_held(self.change(entry, change, Vec::new(), sole).await)?;
+        let is_made = self.try_write(entry, change, Vec::new(), (sole, None)).await?;
         if is_made && arms {
             self.remembered.begin_sole();
         }
         Ok(is_made)
     }
 
-    /// Sends a change of the entry with further steps, and remembers the outcome. The first steps get the flags `sole`.
+    /// Sends a change of the entry with further steps, and remembers the outcome. The first steps get the flags `sole`,
+    /// and that of the entry a `further` condition.
     pub(crate) async fn change(
         &self,
         entry: &Read<T>,
         (same, records): (&[&'static [u8]], &[Record<'_>]),
         mut steps: Vec<Step<'_>>,
-        sole: &[u16],
+        (sole, further): (&[u16], Option<Condition<'static>>),
     ) -> Result<(), FsError> {
-        let (same, written) = entry.stored.change(same, records);
+        let (mut same, written) = entry.stored.change(same, records);
+        same.extend(further);
         let records = written.records();
         // After the removal of old records of the entry, and before the array's steps.
         let position = steps.iter().take_while(|step| step.at.object == entry.at.document.id()).count();
         steps.insert(position, entry.at.document.step(&entry.at.dkey, same, Change::Set(&records))?);
-        steps.extend(self.shared.step_to_yield(self.object())?);
+        if let Some(step) = self.shared.step_to_yield(self.object())? {
+            // The step that stores a use stays the last.
+            let stores =
+                steps.last().is_some_and(|last| matches!(last.conditions[..], [Condition::Writes(_)]));
+            steps.insert(steps.len() - usize::from(stores), step);
+        }
         let made = match sole {
             [] => self.targets().transact(&steps).await,
             _ => self.targets().transact_sole(&steps, sole).await,
@@ -131,10 +153,18 @@ impl<T: Store> OpenFile<T> {
     /// that: a writer that dies stores none.
     pub(crate) async fn begin_writing_timed(&self, follows: bool) -> Result<(), FsError> {
         self.use_to_write().await?;
+        let mut seems_marked = self.remembered.entry().is_some_and(|entry| entry.inode.writing);
         loop {
+            if let Some(in_use) = self.unstored_use().filter(|_| seems_marked) {
+                in_use.store(&self.shared).await?;
+            }
+            let is_stored = self.unstored_use().is_none();
             let found = self.basis(|inode| !inode.writing).await?;
-            if found.inode.writing {
-                return Ok(());
+            seems_marked = found.inode.writing;
+            match seems_marked {
+                true if is_stored => return Ok(()),
+                true => continue,
+                false => {}
             }
             let flags = flags_of(found.inode.options, true);
             // Caches that never see the mark tell by the time that the data has changed.
@@ -199,46 +229,6 @@ impl<T: Store> OpenFile<T> {
             };
             if is_made {
                 return Ok(length);
-            }
-        }
-    }
-
-    /// Writes the bytes where the file ends, and tells where that was.
-    pub(crate) async fn append_timed(&self, data: &[u8]) -> Result<u64, FsError> {
-        let first_block = self.first_block();
-        loop {
-            // A stale size must not refuse the append.
-            let found = self
-                .basis(|inode| !inode.writing && inode.size + data.len() as u64 <= FILE_BYTES_MAX)
-                .await?;
-            let (place, entry) = (&found.at, &found);
-            let offset = match entry.inode.writing {
-                true => entry.inode.size.max(self.array().size(Epoch::MAX).await?),
-                false => entry.inode.size,
-            };
-            let end = offset + data.len() as u64;
-            if end > FILE_BYTES_MAX {
-                return Err(FsError::TooLarge(shown(&place.dkey)));
-            }
-            let head = first_block.saturating_sub(offset).min(data.len() as u64) as usize;
-            let (size, now) = (end.to_le_bytes(), self.now().to_le_bytes());
-            let changed = entry.inode.next_change(self.now()).to_le_bytes();
-            let mut records: Vec<Record<'_>> =
-                vec![(akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &changed)];
-            let mut same = STATE.to_vec();
-            let mut first = entry.stored.first().to_vec();
-            if head > 0 {
-                first.resize(offset as usize, 0);
-                first.extend_from_slice(&data[..head]);
-                records.push((akey::DATA, &first));
-                same.push(akey::DATA);
-            }
-            let steps = match &data[head..] {
-                [] => Vec::new(),
-                rest => self.array().steps_to_write(offset + head as u64, rest).await?,
-            };
-            if self.try_change(&found, (&same, &records), steps).await? {
-                return Ok(offset);
             }
         }
     }

@@ -4,17 +4,19 @@
 //!
 //! * A use lasts as long as its [`InUse`]. Then its target is told, if need be in the background: nobody waits for a target that has
 //!   nothing to do with him.
-//! * Each target is told by one task at a time. What ends meanwhile goes with the next request, all of it together.
+//! * A few requests tell a target at a time. What ends meanwhile goes with the next request, all of it together.
+//! * A use counts as stored only after a transaction with its [step](InUse::step_to_store) was made.
 
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::{Rc, Weak},
+    time::Duration,
 };
 
 use daos_dsr::client::{Array, Change, Condition, DsrError, ObjectAddress, Step};
 use daos_types::ObjectId;
-use daos_xstream::{boxed, sync::Notify};
+use daos_xstream::{Time, boxed, sync::Notify};
 
 use crate::{
     FsError,
@@ -29,6 +31,10 @@ type Abandoned = Vec<(ObjectAddress, u64)>;
 
 /// In place of the number of a use that is [void](UseState::Void).
 const UNTOLD: u64 = 0;
+/// Requests that end uses at one target at a time. The reply to one may wait for a flush.
+const TELLERS_MAX: u32 = 4;
+/// A target stores each use within this time of its own accord. A crash before that forgets the use.
+const STORED_WITHIN: Duration = Duration::from_secs(1);
 
 /// ```text
 /// Held ◄──► Ending ──► Void
@@ -50,6 +56,10 @@ pub(crate) struct InUse {
     /// Names the use among all others.
     pub(crate) number: u64,
     pub(crate) state: Cell<UseState>,
+    /// No crash forgets it.
+    pub(crate) is_stored: Cell<bool>,
+    /// When its target was told last.
+    told_at: Cell<Time>,
     ended: Rc<RefCell<Ended>>,
 }
 
@@ -59,13 +69,34 @@ impl InUse {
         shared.step_for_users(self.object, vec![Condition::Used(self.number)], Change::Nothing)
     }
 
+    /// The last step of a transaction that has the target store it.
+    pub(crate) fn step_to_store<T: Store>(&self, shared: &Shared<T>) -> Result<Step<'static>, FsError> {
+        shared.step_for_users(self.object, vec![Condition::Writes(self.number)], Change::Nothing)
+    }
+
+    /// Has the target store it, with a request of its own.
+    #[boxed]
+    pub(crate) async fn store<T: Store>(&self, shared: &Shared<T>) -> Result<(), FsError> {
+        loop {
+            match shared.targets.transact(&[self.step_to_store(shared)?]).await {
+                Err(DsrError::StaleMap { .. }) => {}
+                stored => return Ok(stored.map(|()| self.is_stored.set(true))?),
+            }
+        }
+    }
+
+    /// Whether a crash may have forgotten it too long ago for a new open to rely on it.
+    pub(crate) fn is_doubtful<T: Store>(&self, shared: &Shared<T>) -> bool {
+        !self.is_stored.get() && !shared.targets.is_before(self.told_at.get() + STORED_WITHIN)
+    }
+
     /// Tells the target of it.
     #[boxed]
     pub(crate) async fn tell<T: Store>(&self, shared: &Shared<T>) -> Result<Vec<u8>, FsError> {
         loop {
             match shared.targets.begin_use(shared.home_of(self.object)?, self.number).await {
                 Err(DsrError::StaleMap { .. }) => {}
-                told => return Ok(told?),
+                told => return Ok(told.inspect(|_| self.told_at.set(shared.targets.moment()))?),
             }
         }
     }
@@ -109,6 +140,13 @@ impl Drop for Unadopted {
     }
 }
 
+/// The ended uses that one target has yet to be sent, and the tasks that send them.
+#[derive(Default)]
+struct Outbox {
+    ended: Ended,
+    tellers: u32,
+}
+
 /// The files that a mount uses.
 #[derive(Default)]
 pub(crate) struct Uses {
@@ -118,7 +156,7 @@ pub(crate) struct Uses {
     ended: Rc<RefCell<Ended>>,
     abandoned: Rc<RefCell<Abandoned>>,
     /// By ordinal of the target, for as long as a task tells it.
-    outboxes: RefCell<BTreeMap<u32, Ended>>,
+    outboxes: RefCell<BTreeMap<u32, Outbox>>,
     /// Requests have left, or were answered.
     told: Notify,
     count: Cell<u64>,
@@ -135,11 +173,11 @@ impl Uses {
     }
 
     /// Makes a use that ends when it is dropped. Its target has to be told that it begins.
-    pub(crate) fn begin(&self, object: ObjectId, random: u64) -> Rc<InUse> {
+    fn begin(&self, object: ObjectId, random: u64, now: Time) -> Rc<InUse> {
         if let Some(known) = self.of(object) {
             return known;
         }
-        self.keep(object, self.next_number(random))
+        self.keep(object, self.next_number(random), now)
     }
 
     /// A number for a use or a promise.
@@ -154,16 +192,16 @@ impl Uses {
     }
 
     /// Makes that use this mount's use of its file.
-    pub(crate) fn adopt(&self, mut used: Unadopted) -> Rc<InUse> {
+    pub(crate) fn adopt(&self, mut used: Unadopted, now: Time) -> Rc<InUse> {
         assert!(self.of(used.at.object).is_none(), "a mount has two uses of one file");
         used.abandoned = None;
-        self.keep(used.at.object, used.number)
+        self.keep(used.at.object, used.number, now)
     }
 
     /// Goes on with a use that an earlier mount of the same handle has begun.
     pub(crate) fn inherit(&self, object: ObjectId, number: u64) -> Rc<InUse> {
         assert!(self.of(object).is_none(), "a mount has two uses of one file");
-        self.keep(object, number)
+        self.keep(object, number, Time(0))
     }
 
     /// Whether the targets have heard of every use that has ended.
@@ -171,9 +209,9 @@ impl Uses {
         self.ended.borrow().is_empty() && self.outboxes.borrow().is_empty()
     }
 
-    fn keep(&self, object: ObjectId, number: u64) -> Rc<InUse> {
-        let new =
-            Rc::new(InUse { object, number, state: Cell::new(UseState::Held), ended: self.ended.clone() });
+    fn keep(&self, object: ObjectId, number: u64, told_at: Time) -> Rc<InUse> {
+        let (state, is_stored, told_at) = (Cell::new(UseState::Held), Cell::new(false), Cell::new(told_at));
+        let new = Rc::new(InUse { object, number, state, is_stored, told_at, ended: self.ended.clone() });
         self.known.borrow_mut().insert(object, Rc::downgrade(&new));
         new
     }
@@ -189,14 +227,16 @@ impl Uses {
     }
 
     fn has_to_be_sent(&self, object: ObjectId) -> bool {
-        self.outboxes.borrow().values().any(|outbox| outbox.iter().any(|(other, _)| *other == object))
+        self.outboxes.borrow().values().any(|outbox| outbox.ended.iter().any(|(other, _)| *other == object))
     }
 
-    /// What the next request tells a target. If that is nothing, no task tells it any more.
+    /// What the next request tells a target. If that is nothing, the calling task ends.
     fn next_for(&self, target: u32) -> Ended {
         let mut outboxes = self.outboxes.borrow_mut();
-        let ended = outboxes.get_mut(&target).map(std::mem::take).unwrap_or_default();
-        if ended.is_empty() {
+        let outbox = outboxes.get_mut(&target).expect("an outbox lasts as long as its tasks");
+        let ended = std::mem::take(&mut outbox.ended);
+        outbox.tellers -= u32::from(ended.is_empty());
+        if outbox.tellers == 0 {
             outboxes.remove(&target);
         }
         ended
@@ -204,6 +244,11 @@ impl Uses {
 }
 
 impl<T: Store> Shared<T> {
+    /// This mount's use of a file. The target of a new one has to be told.
+    pub(crate) fn use_of(&self, file: ObjectId) -> Rc<InUse> {
+        self.uses.begin(file, self.options.random, self.targets.moment())
+    }
+
     /// The vpool that knows the uses of a file.
     pub(crate) fn home_of(&self, file: ObjectId) -> Result<ObjectAddress, FsError> {
         Ok(match layout::number_and_home(file) {
@@ -238,9 +283,11 @@ impl<T: Store> Shared<T> {
                 self.uses.told.notify_all();
                 continue;
             };
-            let is_idle = !self.uses.outboxes.borrow().contains_key(&home.ordinal);
-            self.uses.outboxes.borrow_mut().entry(home.ordinal).or_default().push((object, number));
-            if is_idle {
+            let mut outboxes = self.uses.outboxes.borrow_mut();
+            let outbox = outboxes.entry(home.ordinal).or_default();
+            outbox.ended.push((object, number));
+            if outbox.ended.len() == 1 && outbox.tellers < TELLERS_MAX {
+                outbox.tellers += 1;
                 let shared = self.clone();
                 self.targets.spawn(async move { shared.tell(home.ordinal).await });
             }

@@ -15,7 +15,7 @@ use super::{
     actor::{Life, Way},
     model::Promise,
     system::{Door, attributes, mount},
-    work::{found, published},
+    work::published,
 };
 
 /// How long a step of a handover may take. Then the old mount goes on.
@@ -29,8 +29,6 @@ struct Held {
     file: Node<SimEnv>,
     value: u64,
     lock: Option<(Node<SimEnv>, u64)>,
-    /// The count of faults before the file was made.
-    faults: u64,
 }
 
 impl Life {
@@ -81,13 +79,13 @@ impl Life {
         }
         self.pause(5000).await;
         let (mount, model) = (self.current(), &self.actor.model);
-        let (value, faults) = (model.next(), model.faults.get());
+        let value = model.next();
         let (home, name) = (self.actor.home.to_string(), format!("held{value}"));
         let (folder, _) = mount.lookup(&mount.root(), home.as_bytes()).await?.0.expect("the folders stay");
         let file = mount.create(&folder, name.as_bytes(), NewEntry::new(Kind::File, attributes())).await?.0;
         mount.write(&file, 0, &published(value)).await?;
         mount.unlink(&folder, name.as_bytes()).await?;
-        Ok(Held { file, value, lock: self.take_lock(mount).await?, faults })
+        Ok(Held { file, value, lock: self.take_lock(mount).await? })
     }
 
     async fn hand_over(&mut self, objects: &Container<SimEnv>, held: &mut Held) -> Result<(), FsError> {
@@ -111,22 +109,20 @@ impl Life {
         Ok(())
     }
 
-    async fn check_and_release(&self, Held { file, value, lock, faults }: Held) -> Result<(), FsError> {
+    async fn check_and_release(&self, Held { file, value, lock }: Held) -> Result<(), FsError> {
         let (mount, model) = (self.current(), &self.actor.model);
         if let Some((locked, owner)) = lock {
             self.unlock(mount, &locked, owner).await?;
         }
-        let bytes = found(mount.read(&file, 0, 1 << 20).await)?;
-        // An engine that crashes forgets a young use, and removes a file without a name.
-        if bytes.as_ref().map_or(!self.has_fault_since(faults), |bytes| **bytes != published(value)) {
+        if *mount.read(&file, 0, 1 << 20).await? != published(value) {
             model.breach(
                 Promise::NoStaleRead,
                 format!("the removed file {value} has lost bytes in a handover"),
             );
         }
-        found(mount.close(&file).await)?;
+        mount.close(&file).await?;
         let is_gone = async || mount.stat(&file).await.is_err();
-        if !self.within(FREEING_MAX, is_gone).await && !self.has_fault_since(faults) {
+        if !self.within(FREEING_MAX, is_gone).await {
             model.breach(Promise::RemovalFreesAll, format!("the removed file {value} outlasts its close"));
         }
         Ok(())

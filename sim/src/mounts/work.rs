@@ -228,7 +228,6 @@ impl Life {
         let (mount, value, way) = (at.mount, self.model().next(), self.below(6));
         let (first, second, new) =
             (format!("new{value}"), format!("link{value}"), NewEntry::new(Kind::File, attributes()));
-        let faults = self.model().faults.get();
         let made = async {
             let file = match way {
                 0 => mount.create_unnamed(&at.node, new).await?.0,
@@ -248,11 +247,7 @@ impl Life {
             }
             mount.close(&file).await
         };
-        match made.await {
-            // An engine that crashes forgets a young use, and removes a file without a name.
-            Err(FsError::NotFound(_)) if way == 0 && self.has_fault_since(faults) => return Ok(()),
-            made => made?,
-        }
+        made.await?;
         let (from, name) = (if way < 2 { second } else { first }, format!("published{}", self.below(NAMES)));
         let rename =
             mount.rename((&at.node, from.as_bytes()), (&at.node, name.as_bytes()), RenameMode::Replace, None);

@@ -6,7 +6,7 @@ use daos_dsm_target::{REARMED_MARK, UNNOTICED_READER};
 use daos_dsp::{
     ASSUMED_END, Attributes, Changes, Edit, File, FileOptions, Kind, NewEntry, Opened, SetAttributes,
 };
-use daos_dsp_service::UNNOTICED_USE;
+use daos_dsp_service::{UNNOTICED_USE, UNSTORED_WRITER};
 use daos_dsr::client::Container;
 use daos_xstream::{Class, Defect, Env, Spawn, join_all, race};
 use daos_xstream_sim::{Loss, SimEnv};
@@ -213,10 +213,12 @@ fn of_ranks_that_close_together_one_stores_the_size() {
     });
 }
 
+/// A crash can forget a writer of release 0.4.0.
 #[test]
 fn a_cut_removes_what_a_forgotten_writer_has_left_beyond_the_size() {
     for class in ["SX", "DYN_SX"] {
         let cluster = Cluster::new(2, 4);
+        cluster.sim.plant(UNSTORED_WRITER);
         let client = cluster.client();
         let (a, b) = cluster.run(&client, move |tree| async move {
             let a = tree.fs.create("/file", of_class(class)).await.expect("made");
@@ -300,6 +302,8 @@ fn the_size_has_the_bytes_of_a_writer_whose_use_was_forgotten_before_the_mark() 
         mark(&file).await;
         theirs.write_at(FAR, b"x").await.expect("written");
         file.close().await.expect("closed");
+        assert_eq!(tree.fs.stat("/file").await.expect("there").size, FAR + 1);
+        theirs.close().await.expect("closed");
         assert_eq!(stored_size(&tree).await, FAR + 1);
     });
 }

@@ -242,6 +242,14 @@ impl Tree {
         Fs::mount(&Container::new(&self.container), options(&self.env, None)).await.expect("mounted")
     }
 
+    /// A second mount, on a machine whose clock is ten seconds behind.
+    pub async fn with_slow_clock(&self) -> Fs<Container<SimEnv>> {
+        let usual = options(&self.env, None);
+        let now = usual.now.clone();
+        let options = Options { now: Rc::new(move || now() - 10_000_000_000), ..usual };
+        Fs::mount(&Container::new(&self.container), options).await.expect("mounted")
+    }
+
     /// The tree as it was at an epoch.
     pub async fn mount_at(&self, epoch: Epoch) -> Fs<Container<SimEnv>> {
         Fs::mount(&Container::new(&self.container), options(&self.env, Some(epoch))).await.expect("mounted")

@@ -50,8 +50,7 @@ fn has_single_winners(seed: u64, defect: Option<Defect>) -> bool {
                 while won.borrow().len() < STEPS.into() {
                     match step(&tree).await {
                         Ok((count, true)) => won.borrow_mut().push(count),
-                        // A crash forgets a young file without a name.
-                        Ok(_) | Err(FsError::NotFound(_)) => {}
+                        Ok(_) => {}
                         Err(error) => panic!("{error}"),
                     }
                 }

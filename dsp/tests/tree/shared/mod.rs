@@ -19,6 +19,7 @@ mod scans;
 mod sizes;
 mod wide_folders;
 mod widening;
+mod writers;
 
 use std::{
     cell::{Cell, RefCell},

@@ -250,11 +250,13 @@ fn an_orphan_that_is_being_removed_gets_no_name() {
     });
 }
 
-/// The entry of the orphan is there for a while. Neither then nor later may that look like damage, or like a lost race.
+/// A crash can forget the use of a client of release 0.4.0. The entry of the orphan is there for a while.
+/// Neither then nor later may that look like damage, or like a lost race.
 #[test]
 fn an_orphan_whose_use_a_crash_forgot_is_not_found() {
     for (by_edit, pause) in [(false, 0), (true, 0), (false, 30), (true, 30)] {
         let cluster = Cluster::new(2, 3);
+        cluster.sim.plant(daos_dsp_service::UNSTORED_WRITER);
         let (stage, done) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
         let (own, has_ended) = (stage.clone(), done.clone());
         cluster.begin(&cluster.client(), move |tree| {
@@ -305,6 +307,7 @@ fn a_file_whose_writer_has_gone_does_not_end_early_when_it_is_removed() {
                 .write_at(0, &BYTES)
                 .await
                 .expect("written");
+            tree.fs.sync().await.expect("its use has ended");
             let file = File::open(&other.root(), b"file", &other.stat("/file").await.expect("there"))
                 .expect("a file");
             let read = async {

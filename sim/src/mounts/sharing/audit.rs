@@ -40,8 +40,7 @@ pub(super) async fn audit(scene: &Scene, env: &SimEnv, door: &Door) -> Result<()
         read_all(scene, &files, slot).await?;
         files.unlink(slot.path()).await?;
     }
-    let mut left: Vec<ObjectId> =
-        scene.files.borrow().iter().filter(|(_, file)| !file.may_leak).map(|(object, _)| *object).collect();
+    let mut left: Vec<ObjectId> = scene.files.borrow().keys().copied().collect();
     let mut waited = 0;
     while let Some(object) = left.last().copied() {
         match first_data(scene, &objects, object).await? {

@@ -3,12 +3,7 @@
 //! The short ways need files that nobody else uses, and their faults need a second client at the right moment. So clients rest for long,
 //! and now and then one *nudges* another, which turns to the same name at once.
 
-use std::{
-    cell::{Cell, RefCell},
-    ops::Range,
-    rc::Rc,
-    time::Duration,
-};
+use std::{cell::Cell, ops::Range, rc::Rc, time::Duration};
 
 use daos_dsp::{Changes, FsError};
 use daos_dsr::{class, client::Container};
@@ -34,7 +29,7 @@ const FAR: [u64; 6] = [MIB - 8, 2 * MIB + 64, 16 * MIB - 8, 17 * MIB, 18 * MIB +
 const LENGTHS: [u64; 4] = [8, 3896, 6000, 20_000];
 /// Longer than the handle of a dead client lasts.
 const LINGER: Duration = Duration::from_secs(8);
-/// A use is on media after this time.
+/// The use of a reader is on media after this time.
 const USE_STORED_AFTER: Duration = Duration::from_millis(1200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +51,7 @@ pub(super) struct Client {
     pub(super) opens: Cell<u32>,
     /// When the last open has returned. `None` while one is under way.
     opened_at: [Cell<Option<Duration>>; 2],
-    /// A crash may have forgotten one of its uses. Others then miss its writes until it closes, and may remove its file.
+    /// A crash may have forgotten the use of a file that it has not written yet. Others may then remove or move that file.
     may_be_forgotten: Cell<bool>,
 }
 
@@ -95,8 +90,6 @@ impl Client {
     pub(super) fn note_crash(&self) {
         if self.opens.get() > 0 && (self.has_young_open() || self.way != Way::Library) {
             self.may_be_forgotten.set(true);
-            let mut files = self.scene.files.borrow_mut();
-            files.values_mut().for_each(|file| file.may_leak |= file.is_changed_by(self.life.get()));
         }
     }
 
@@ -128,8 +121,11 @@ impl Client {
             way => Access::of_mount(mount(files, way == Way::WriteBack)).await?,
         };
         let author = Author { life: self.life.get(), writes_back: self.way == Way::WriteBack };
-        let task =
-            async |number| Task { client: self, env, access: &access, author, class, number }.run().await;
+        let task = async |number| {
+            Task { client: self, env, access: &access, author, class, number, has_written: Cell::new(false) }
+                .run()
+                .await
+        };
         let tasks = 1 + env.rng().next_u64() as usize % self.opened_at.len();
         join_all((0..tasks).map(task)).await.into_iter().collect::<Result<(), _>>()?;
         access.end().await
@@ -144,14 +140,14 @@ struct Task<'a> {
     /// Of the files that it makes, unless the file system decides.
     class: Option<ObjectClass>,
     number: usize,
+    /// A write to the file that it has open has returned. No call may fail from then on.
+    has_written: Cell<bool>,
 }
 
 /// A file that a task has open.
 struct Visit {
     handle: Handle,
     slot: Slot,
-    /// Writes that have returned, but count only after the close.
-    deferred: RefCell<Vec<usize>>,
 }
 
 impl Task<'_> {
@@ -246,11 +242,11 @@ impl Task<'_> {
         let client = self.client;
         client.opens.update(|opens| opens + 1);
         let visited = self.open_and_use(slot, is_nudged).await;
-        let may_be_forgotten = client.may_be_forgotten.get();
+        let (may_be_forgotten, has_written) = (client.may_be_forgotten.get(), self.has_written.take());
         client.opens.update(|opens| opens - 1);
         client.may_be_forgotten.set(may_be_forgotten && client.opens.get() > 0);
         match visited {
-            Err(FsError::NotFound(_)) if may_be_forgotten => Ok(()),
+            Err(FsError::NotFound(_)) if may_be_forgotten && !has_written => Ok(()),
             visited => visited.inspect_err(|error| self.log(|| format!("has failed at {slot:?}: {error}"))),
         }
     }
@@ -266,7 +262,7 @@ impl Task<'_> {
         opened_at.set(Some(scene.sim.elapsed()));
         let Some(handle) = opened? else { return Ok(()) };
         self.check_named(handle.object(), slot, begun);
-        let visit = Visit { handle, slot, deferred: RefCell::default() };
+        let visit = Visit { handle, slot };
         let is_brief = writes && self.below(if is_nudged { 2 } else { 3 }) == 0;
         let used = match is_brief {
             true => self.write_once(&visit, is_nudged).await,
@@ -288,11 +284,6 @@ impl Task<'_> {
         self.log(|| format!("closes {}", scene.file(object).name()));
         used.and(visit.handle.close().await)?;
         self.log(|| format!("has closed {}", scene.file(object).name()));
-        visit
-            .deferred
-            .take()
-            .into_iter()
-            .for_each(|number| scene.file(object).succeed(number, self.model().next()));
         if self.below(4) == 0 {
             self.stat(slot).await?;
         }
@@ -373,7 +364,6 @@ impl Task<'_> {
     fn begin(&self, visit: &Visit, effect: Effect) -> usize {
         let mut file = self.file(visit);
         self.log(|| format!("begins {effect:?} in {}", file.name()));
-        file.may_leak |= self.client.may_be_forgotten.get();
         file.begin(effect, self.author, self.model().next())
     }
 
@@ -398,10 +388,8 @@ impl Task<'_> {
         let range: Range<u64> = offset..offset + data.len() as u64;
         let number = self.begin(visit, Effect::Write(range, value));
         visit.handle.write(offset, &data).await?;
-        match self.client.may_be_forgotten.get() {
-            true => visit.deferred.borrow_mut().push(number),
-            false => self.succeed(visit, number),
-        }
+        self.has_written.set(true);
+        self.succeed(visit, number);
         Ok(())
     }
 
@@ -411,6 +399,7 @@ impl Task<'_> {
         let number = self.begin(visit, Effect::Append(value));
         let range = Handle::append(file, &data).await?;
         self.log(|| format!("has appended at {range:?}"));
+        self.has_written.set(true);
         self.file(visit).place(self.model(), number, range);
         self.succeed(visit, number);
         Ok(())

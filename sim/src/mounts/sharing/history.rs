@@ -75,15 +75,13 @@ pub(super) struct History {
     changes: Vec<Change>,
     /// When a call that has removed the file returned.
     pub(super) removed: u64,
-    /// A client whose use a crash may have forgotten has written to it. Bytes that it wrote after the removal stay.
-    pub(super) may_leak: bool,
 }
 
 impl History {
     pub(super) fn new(name: String) -> Self {
         let author = Author { life: 0, writes_back: false };
         let empty = Change { effect: Effect::Cut(0), author, begun: 0, returned: 0, safe: 0, is_seen: false };
-        Self { name, changes: vec![empty], removed: NEVER, may_leak: false }
+        Self { name, changes: vec![empty], removed: NEVER }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -125,11 +123,6 @@ impl History {
         };
         self.check_size(model, range.start..=range.start, self.changes[number].begun);
         self.changes[number].effect = Effect::Write(range, value);
-    }
-
-    /// Whether this life has a change under way.
-    pub(super) fn is_changed_by(&self, life: u64) -> bool {
-        self.changes.iter().any(|change| change.author.life == life && change.returned == NEVER)
     }
 
     /// The ranges that were written, oldest first.

@@ -147,7 +147,7 @@ impl Cast<'_> {
         sim.run_for(Duration::from_secs(2))?;
         model.is_ending.set(true);
         sim.run_until(LIVENESS_MAX, || self.clients.iter().all(|(_, client)| client.has_ended.get()))?;
-        // A crash may have forgotten the end of a use. That use ends with its handle.
+        // A library that is not called any more does not repeat the end of a use. That use ends with its handle.
         self.clients.iter().for_each(|(node, _)| node.kill(Loss::Process));
         // A client that has died before an election or a restart gets the longer grace.
         sim.run_for(EVICTING + ServiceConfig::default().grace)?;
