@@ -45,6 +45,8 @@ pub use directory::{
     path::{NAME_BYTES_MAX, PATH_BYTES_MAX, SYMLINKS_MAX},
 };
 pub use error::{FsError, errno};
+#[doc(hidden)]
+pub use file::ASSUMED_END;
 pub use file::{APPEND_BYTES_MAX, File, gaps::Seek};
 #[doc(hidden)]
 pub use format::stored::file_of_entry;
@@ -61,9 +63,7 @@ pub use lease::wire as lease_wire;
 #[doc(hidden)]
 pub use timed::{appends::BLIND_APPEND, cuts::UNSIZED_CUT, edits::BLIND_EDIT};
 #[doc(hidden)]
-pub use timed::{
-    closing::KEPT_MARK, opening::OVERSTAYED_PROMISE, remembered::ASSUMED_END, sizes::UNNOTICED_CUT,
-};
+pub use timed::{closing::KEPT_MARK, opening::OVERSTAYED_PROMISE, sizes::UNNOTICED_CUT};
 pub use timed::{
     edits::{Edit, Seen},
     file_locks::{FileLock, LockKind},

@@ -45,6 +45,10 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
             seen => seen?,
         },
     };
+    // The kernel's pages may come from a later open.
+    if let Some(file) = is_for_read.then(|| tree.files.get(asked.handle).ok()).flatten() {
+        file.check_version(Some(seen.inode.changed))?;
+    }
     Ok(Reply::of(&match is_for_read {
         true => pages::attributes_for_read(tree, &entry, &seen).await,
         false => answers::attributes(tree, &entry, &seen),

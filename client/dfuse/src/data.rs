@@ -36,6 +36,7 @@ pub async fn read(tree: &Tree, call: &Call) -> Outcome {
         None
     };
     let parts = file.fs().read_parts(&file.node, asked.offset, asked.size as usize).await?;
+    file.check_version(file.node.version())?;
     Ok(Reply { data: Some(Data { parts, _transfer }), ..Reply::default() })
 }
 

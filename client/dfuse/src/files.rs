@@ -34,6 +34,8 @@ pub struct OpenFile {
     flags: OFlags,
     /// Its `FOPEN_*` flags.
     caching: u32,
+    /// In a received container: the file's [version](Node::version) at the open.
+    version: Option<u64>,
 }
 
 impl OpenFile {
@@ -47,6 +49,11 @@ impl OpenFile {
         &self.entry.view.fs
     }
 
+    /// Refuses a read of a received file whose time of change is another one than at the open. The program would get parts of two snapshots.
+    pub fn check_version(&self, changed: Option<u64>) -> Result<(), Refused> {
+        if self.version.is_none() || self.version == changed { Ok(()) } else { Err(ESTALE) }
+    }
+
     pub fn image(&self, export: &mut Export) -> FileImage {
         let (entry, node) = (export.entry(&self.entry), export.node(&self.entry.view, self.node.clone()));
         FileImage { entry, node, flags: self.flags.bits(), caching: self.caching }
@@ -54,12 +61,8 @@ impl OpenFile {
 
     pub fn restore(image: &FileImage, import: &Import) -> io::Result<Self> {
         let ((entry, view), flags) = (import.entry(image.entry)?, OFlags::from_bits_retain(image.flags));
-        Ok(Self {
-            entry: entry.clone(),
-            node: import.node(*view, image.node)?.1,
-            flags,
-            caching: image.caching,
-        })
+        let node = import.node(*view, image.node)?.1;
+        Ok(Self { entry: entry.clone(), version: node.version(), node, flags, caching: image.caching })
     }
 }
 
@@ -138,7 +141,9 @@ pub async fn begin(tree: &Tree, entry: &Rc<Entry>, seen: &Seen, flags: OFlags) -
         entry.regrowth.expire(tree.now());
     }
     let (caching, writes) = (pages::open(tree, entry, seen, flags).await, writes(flags));
-    let handle = tree.files.insert(OpenFile { entry: entry.clone(), node: entry.node(), flags, caching });
+    let node = entry.node();
+    let handle =
+        tree.files.insert(OpenFile { entry: entry.clone(), version: node.version(), node, flags, caching });
     // Closing any descriptor ends the `fcntl` locks of its process, and only `FLUSH` tells of that.
     let needs_flush = writes || tree.features.has(feature::POSIX_LOCKS);
     OpenOut { handle, flags: caching | if needs_flush { 0 } else { FOPEN_NOFLUSH }, unused: 0 }

@@ -7,6 +7,7 @@ use crate::{
     FileType, FsError, Inode,
     directory::Place,
     error::shown,
+    file::state::Event,
     format::{
         kind::TYPE_MASK,
         layout::{POINTER_MODE, akey},
@@ -97,7 +98,7 @@ impl<T: Store> Shared<T> {
         };
         let marked = read.as_ref().filter(|read| read.inode.writing);
         if let Some(open) = marked.and_then(|read| self.opened(read.inode.object)) {
-            open.remembered.end_sole();
+            open.state.handle(Event::Exposed);
         }
         Ok(read)
     }

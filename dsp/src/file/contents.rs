@@ -3,7 +3,7 @@
 //! In a timed container the first [`APPEND_BYTES_MAX`] bytes come with the transaction that makes or cuts the file. In a transactional
 //! one nobody sees the steps, so all bytes are left to the caller.
 
-use daos_dsr::client::{ARRAY_BYTES_MAX, Record};
+use daos_dsr::client::ARRAY_BYTES_MAX;
 use daos_xstream::{boxed, rpc::Status};
 
 use crate::{
@@ -13,9 +13,9 @@ use crate::{
         path::{Last, check_name, walk},
     },
     file::OpenFile,
-    format::{folder::Touch, inode::records_of, layout::akey},
+    format::{folder::Touch, layout::akey},
     fs::{Shared, Store},
-    timed::{attempts::Attempts, flags_of, timed_file::STATE},
+    timed::{attempts::Attempts, entry_change::EntryChange},
 };
 
 impl<T: Store> Shared<T> {
@@ -91,19 +91,7 @@ impl<T: Store> OpenFile<T> {
             };
             steps.extend(cut);
         }
-        let [size, modified, changed] = [end, now, inode.next_change(now)].map(u64::to_le_bytes);
-        let flags = flags_of(inode.options, inode.writing);
-        let mut records: Vec<Record<'_>> = vec![
-            (akey::DATA, head),
-            (akey::SIZE, &size),
-            (akey::MTIME, &modified),
-            (akey::CTIME, &changed),
-            (akey::FLAGS, &flags),
-        ];
-        let mut cut = inode.clone();
-        cut.note_cut();
-        let mode = cut.fields_unlike(inode);
-        records.extend(records_of(&mode));
-        self.try_change(&entry, (STATE, &records), steps).await.inspect(|_| self.forget_size())
+        let change = EntryChange::of(&entry).new_first(head).cut_to(end).modified(now).marked(inode.writing);
+        self.try_write(&change, steps, &[]).await.inspect(|_| self.forget_size())
     }
 }

@@ -10,12 +10,9 @@ use crate::{
     Changes, File, FsError,
     error::shown,
     file::{FILE_BYTES_MAX, OpenFile},
-    format::{
-        inode::{AKEYS, records_of},
-        layout::akey,
-    },
+    format::{inode::AKEYS, layout::akey},
     fs::Store,
-    timed::{flags_of, timed_file::STATE},
+    timed::entry_change::EntryChange,
 };
 
 /// Bytes of which targets are asked at once whether there is data.
@@ -142,31 +139,16 @@ impl<T: Store> OpenFile<T> {
                 false => (Vec::new(), None),
             };
             let size_now = entry.inode.size.max(reached);
-            let (size, mut cut) =
-                (if next.is_none() { size_after(size_now) } else { size_now }, entry.inode.clone());
-            if size < size_now {
-                cut.note_cut();
-            }
-            let (size, mode) = (size.to_le_bytes(), cut.fields_unlike(&entry.inode));
-            let (first, now) = (punched(entry.stored.first(), &range), self.now().to_le_bytes());
-            let changed = entry.inode.next_change(self.now()).to_le_bytes();
-            // It is dense no more.
-            let flags = flags_of(entry.inode.options, entry.inode.writing);
-            let mut records: Vec<Record<'_>> = vec![
-                (akey::SIZE, &size),
-                (akey::MTIME, &now),
-                (akey::CTIME, &changed),
-                (akey::FLAGS, &flags),
-            ];
-            let (mut same, mut steps) = (STATE.to_vec(), Vec::new());
+            let size = if next.is_none() { size_after(size_now) } else { size_now };
+            let (first, mut steps) = (punched(entry.stored.first(), &range), Vec::new());
+            let change = EntryChange::of(entry).modified(self.now()).marked(entry.inode.writing);
+            let mut change = if size < size_now { change.cut_to(size) } else { change.size(size) };
             if first != entry.stored.first() {
-                records.push((akey::DATA, &first));
-                same.push(akey::DATA);
+                change = change.edited_first(&first);
                 steps.push(entry.at.step_to_clear(&[akey::DATA])?);
             }
-            records.extend(records_of(&mode));
             steps.extend(punches);
-            if self.try_change(&found, (&same, &records), steps).await? {
+            if self.try_write(&change, steps, &[]).await? {
                 let Some(next) = next else { return Ok(()) };
                 shards_done = next;
             }

@@ -6,7 +6,7 @@ use daos_dsr::client::Document;
 use daos_types::ObjectId;
 use serde::{Deserialize, Serialize};
 
-use super::{File, OpenFile};
+use super::{File, OpenFile, state::Phase};
 use crate::{
     FsError,
     directory::Place,
@@ -71,15 +71,15 @@ impl<'a, T: Store> Places<'a, T> {
 
 impl FileImage {
     pub(crate) fn of<T: Store>(File(file): &File<T>) -> Self {
-        assert_eq!(file.writes.get(), 0, "a file is handed over while it is written");
+        assert!(!file.state.has_writes_in_flight(), "a file is handed over while it is written");
         let in_use = file.in_use.borrow();
         Self {
             place: file.place.borrow().as_ref().map(PlaceImage::of),
             options: file.options.to_flags(),
             user: in_use.as_ref().filter(|used| used.state.get() != UseState::Void).map(|used| used.number),
             may_be_gone: file.may_be_gone.get(),
-            writing: file.writing.get(),
-            is_marked: file.is_marked.get(),
+            writing: file.state.holds_mark(),
+            is_marked: file.state.phase() == Phase::Marked,
             end: file.end.get(),
             written_at: file.written_at.get(),
             changed: file.changed.get(),
@@ -98,8 +98,8 @@ impl FileImage {
         let user = self.user.filter(|_| !shared.targets.has_defect(FORGOTTEN_USE));
         file.in_use.replace(user.map(|number| shared.uses.inherit(object, number)));
         file.may_be_gone.set(self.may_be_gone);
-        file.writing.set(self.writing);
-        file.is_marked.set(self.is_marked);
+        // The image does not say whether the use is stored. So the next write sees to that, and to the mark.
+        file.note_mark(self.writing || self.is_marked);
         file.end.set(self.end);
         file.written_at.set(self.written_at);
         // Only a timed container has mounts that change files, and find them by their objects for that.

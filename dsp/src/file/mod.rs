@@ -24,9 +24,12 @@ mod file_bytes;
 pub(crate) mod gaps;
 pub(crate) mod image;
 mod reading;
+pub(crate) mod state;
 pub(crate) mod stored_bytes;
 mod writing;
 
+use state::{Event, Phase, Writing};
+pub use writing::ASSUMED_END;
 pub(crate) use writing::truncate;
 
 /// Most bytes of a file.
@@ -56,24 +59,20 @@ pub(crate) struct OpenFile<T> {
     pub(crate) place: RefCell<Option<Place<T>>>,
     /// What its maker chose.
     options: FileOptions,
-    /// Whether this process has written into the entry that the array may reach beyond the stored size.
-    writing: Cell<bool>,
-    /// Writes to the array that are under way.
-    writes: Cell<usize>,
+    /// Whether this process is writing to the array, and knows where it ends.
+    pub(crate) state: Writing,
     /// One more than the highest offset written to the array through this handle and not yet stored as size.
     end: Cell<u64>,
     /// When the last of those writes has ended, in nanoseconds since 1970.
     written_at: Cell<u64>,
-    /// Who appends, does it alone: he must know where the file ends until he has written there.
+    /// Serialises appends, so that the end cannot move between the size query and the write.
     appending: Rc<Semaphore>,
     /// Keeps its data from being removed.
     pub(crate) in_use: RefCell<Option<Rc<InUse>>>,
     /// The file may have been removed before that use began.
     pub(crate) may_be_gone: Cell<bool>,
-    /// Who says in the entry that the array may reach further, or no more, does it alone.
+    /// The turn to set or clear the mark.
     marking: Rc<Semaphore>,
-    /// The entry was seen to say that the array may reach further.
-    is_marked: Cell<bool>,
     /// The last change that the entry was seen to have.
     changed: Cell<u64>,
     /// See [`File::size_seen`].
@@ -83,22 +82,6 @@ pub(crate) struct OpenFile<T> {
     pub(crate) version: Option<u64>,
     pub(crate) remembered: Remembered<T>,
     pub(crate) promised: Promised<T>,
-}
-
-/// A write to the array, from before it looks at [`OpenFile::writing`] until it has noted how far it reached.
-pub(crate) struct ArrayWrite<'a>(&'a Cell<usize>);
-
-impl<'a> ArrayWrite<'a> {
-    fn begin(writes: &'a Cell<usize>) -> Self {
-        writes.set(writes.get() + 1);
-        Self(writes)
-    }
-}
-
-impl Drop for ArrayWrite<'_> {
-    fn drop(&mut self) {
-        self.0.set(self.0.get() - 1);
-    }
 }
 
 /// What an entry says about the bytes of its file.
@@ -175,7 +158,9 @@ impl<T: Store> File<T> {
         in_use: Option<Rc<InUse>>,
     ) -> Result<Self, FsError> {
         let file = Self::at(shared, place, inode)?;
-        file.0.writing.set(inode.writing);
+        if inode.writing {
+            file.0.state.handle(Event::Join);
+        }
         *file.0.in_use.borrow_mut() = in_use;
         Ok(file)
     }
@@ -309,7 +294,7 @@ impl<T: Store> File<T> {
         }
         // The entry first: in no epoch does the array reach beyond what the entry admits.
         match file.begin_array_write().await.and_then(|write| Ok((write, file.shared.ticket()?))) {
-            Ok((_write, ticket)) => file.write_array(ticket.epoch(), offset, data).await,
+            Ok((write, ticket)) => file.write_array(write, ticket.epoch(), offset, data).await,
             Err(error) => (data, 0, Err(error)),
         }
     }
@@ -341,20 +326,19 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn write_chunk(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
-        let _write = ArrayWrite::begin(&self.0.writes);
+        let file = &self.0;
         // No mount caches the data of a file whose entry says that it is being written.
-        let begun = match self.0.check_writable() {
-            Ok(()) if self.0.shared.is_timed() => self.0.begin_writing().await,
-            checked => checked,
+        let begun = match file.check_writable() {
+            Ok(()) if file.shared.is_timed() => file.begin_array_write().await,
+            checked => checked.map(|()| file.state.begin(Event::BeginWrite)),
         };
-        let ticket = match begun.and_then(|()| self.0.shared.ticket()) {
-            Ok(ticket) => ticket,
+        let (write, ticket) = match begun.and_then(|write| Ok((write, file.shared.ticket()?))) {
+            Ok(begun) => begun,
             Err(error) => return (data, Err(error)),
         };
-        self.0.remembered.begin_write();
-        let (data, result) = self.0.array.write(ticket.epoch(), offset, data).await;
+        let (data, result) = file.array.write(ticket.epoch(), offset, data).await;
         if result.is_ok() {
-            self.0.remembered.finish_write(if data.is_empty() { 0 } else { offset + data.len() as u64 });
+            write.end(Event::Wrote(if data.is_empty() { 0 } else { offset + data.len() as u64 }));
         }
         (data, result.map_err(FsError::from))
     }
@@ -366,7 +350,8 @@ impl<T: Store> File<T> {
         let (file, shared) = (self.0.clone(), self.0.shared.clone());
         file.store_size_and_leave(last, &|| Rc::strong_count(&file) == 2).await?;
         drop(self);
-        if last && Rc::strong_count(&file) == 1 && file.is_marked.get() && shared.tells_uses() {
+        if last && Rc::strong_count(&file) == 1 && file.state.phase() == Phase::Marked && shared.tells_uses()
+        {
             // Somebody else had it open. If he closes it at the same time, one of both finds nobody.
             file.in_use.borrow_mut().take();
             shared.end_use(file.object).await;
@@ -401,7 +386,7 @@ impl<T> OpenFile<T> {
     /// The caller stores the size and the time, and takes the mark away.
     pub(crate) fn forget_writes(&self) {
         self.is_unchanged();
-        self.writing.set(false);
+        self.state.handle(Event::Abandon);
     }
 
     /// Whether the array was written since the time of the last change was stored.
@@ -411,12 +396,12 @@ impl<T> OpenFile<T> {
 
     /// Whether this handle may have written to the array since it has stored a size.
     pub(crate) fn may_have_written(&self) -> bool {
-        self.has_unstored_time() || self.writing.get()
+        self.has_unstored_time() || self.state.holds_mark()
     }
 
     /// Whether closing it may change its entry.
     pub(crate) fn is_unsettled(&self) -> bool {
-        self.may_have_written() || self.is_marked.get()
+        self.has_unstored_time() || self.state.phase() != Phase::Clean
     }
 
     /// Whether an error says that another client has moved the entry, of which a handle without a use hears nothing. Its array is still there.
@@ -467,15 +452,13 @@ impl<T: Store> OpenFile<T> {
             array: Rc::new(Array::open(&shared.targets, object)?),
             place: RefCell::new(place),
             options,
-            writing: Cell::new(false),
-            writes: Cell::new(0),
+            state: Writing::default(),
             end: Cell::new(0),
             written_at: Cell::new(0),
             appending: Semaphore::new(1),
             in_use: RefCell::default(),
             may_be_gone: Cell::new(false),
             marking: Semaphore::new(1),
-            is_marked: Cell::new(false),
             changed: Cell::new(changed),
             size_seen: Cell::new(0),
             is_regular: true,
@@ -497,8 +480,11 @@ impl<T: Store> OpenFile<T> {
             .ok_or_else(|| FsError::Invalid("a pipe, socket or device has no bytes".to_owned()))
     }
 
-    pub(crate) fn set_marked(&self, is_marked: bool) {
-        self.is_marked.set(is_marked);
+    /// A read has found the entry with the mark, or without it.
+    pub(crate) fn note_mark(&self, is_marked: bool) {
+        if is_marked {
+            self.state.handle(Event::SawMark);
+        }
     }
 
     /// The number of this mount's use of the file.
@@ -543,7 +529,7 @@ impl<T: Store> OpenFile<T> {
         if !content.writing {
             return Ok(content.size);
         }
-        self.is_marked.set(true);
+        self.note_mark(true);
         let again = async || Ok(self.content_now(Epoch::MAX, akeys_without_data()).await?.stored_size());
         // The content may be that of a promise, and so of any age.
         Ok(self.shared.size_of_marked(&self.array, (content.stored_size(), Time(0)), again).await?.size)

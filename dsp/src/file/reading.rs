@@ -106,7 +106,7 @@ impl<T: Store> OpenFile<T> {
         if !knows_end || within > 0 && !(promise.has_first && offset + within <= self.first_block()) {
             return None;
         }
-        self.is_marked.set(self.is_marked.get() || inode.writing);
+        self.note_mark(inode.writing);
         let (head, rest) = room.as_mut_slice().split_at_mut(within as usize);
         copy_first(promise.entry.stored.first(), offset, head);
         rest.fill(0);
@@ -167,7 +167,7 @@ impl<T: Store> OpenFile<T> {
             (_, Err(error)) => return (room, Err(error)),
         };
         let stored = copy_first(&content.first, offset, &mut room.as_mut_slice()[..head]);
-        self.is_marked.set(self.is_marked.get() || content.writing);
+        self.note_mark(content.writing);
         let gaps =
             || read.iter().flat_map(|read| &read.extents).filter(|extent| extent.kind != ExtentKind::Data);
         // A marked file reaches as far as its array. The first block of another entry than before may be that of a cut file.

@@ -2,9 +2,12 @@
 
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Document, Fetched, Record};
 use daos_types::Epoch;
-use daos_xstream::IoBuffer;
+use daos_xstream::{Defect, IoBuffer};
 
-use super::{ArrayWrite, FILE_BYTES_MAX, OpenFile};
+use super::{
+    FILE_BYTES_MAX, OpenFile,
+    state::{Action, Event, Phase, UnderWay},
+};
 use crate::{
     Directory, FsError, Inode,
     directory::Place,
@@ -14,8 +17,11 @@ use crate::{
         layout::akey,
     },
     fs::{Store, locks::Turn},
-    timed::{closing::Times, flags_of, remembered::ASSUMED_END},
+    timed::{closing::Times, flags_of},
 };
+
+/// A canary: a sole writer takes a write that was given up for one that has changed nothing.
+pub const ASSUMED_END: Defect = Defect::Named("assumed-end");
 
 impl<T: Store> OpenFile<T> {
     /// Writes data that begins in the first block: in one step, or from front to back. Counts the bytes in `written`.
@@ -27,7 +33,8 @@ impl<T: Store> OpenFile<T> {
     ) -> Result<(), FsError> {
         let data = buffer.as_slice();
         let (head, tail) = data.split_at(data.len().min(self.first_block() as usize - offset));
-        let _write = (!tail.is_empty()).then(|| ArrayWrite::begin(&self.writes));
+        // Until it is sent to the array, it changes nothing that the entry does not tell.
+        let write = (!tail.is_empty()).then(|| self.state.begin(Event::BeginWrite).or_else(Event::Wrote(0)));
         // Held to the end, so that both parts are in one epoch.
         let turn = if self.shared.is_timed() {
             let _one = if tail.is_empty() { None } else { Some(self.marking.acquire().await) };
@@ -35,7 +42,6 @@ impl<T: Store> OpenFile<T> {
             if *written == data.len() {
                 return Ok(());
             }
-            self.writing.set(true);
             None
         } else {
             let (place, turn) = self.lock().await?;
@@ -43,12 +49,10 @@ impl<T: Store> OpenFile<T> {
             *written = head.len();
             Some(turn)
         };
-        if tail.is_empty() {
-            return Ok(());
-        }
+        let Some(write) = write else { return Ok(()) };
         let epoch = turn.as_ref().map_or(Epoch::MAX, Turn::epoch);
         let (_, more, result) =
-            self.write_array(epoch, self.first_block(), buffer.part(head.len()..data.len())).await;
+            self.write_array(write, epoch, self.first_block(), buffer.part(head.len()..data.len())).await;
         *written += more;
         result
     }
@@ -56,17 +60,21 @@ impl<T: Store> OpenFile<T> {
     /// Writes beyond the first block, once the entry admits that. Returns how many bytes were written, also with an error.
     pub(super) async fn write_array(
         &self,
+        write: UnderWay<'_>,
         epoch: Epoch,
         offset: u64,
         data: IoBuffer,
     ) -> (IoBuffer, usize, Result<(), FsError>) {
-        if !self.targets().has_defect(ASSUMED_END) {
-            self.remembered.begin_write();
-        }
+        debug_assert!(self.state.holds_mark(), "a write to the array of an unmarked file");
+        let write = write.or_else(if self.targets().has_defect(ASSUMED_END) {
+            Event::Wrote(0)
+        } else {
+            Event::WriteInDoubt
+        });
         let (data, written, result) =
             self.array.write_ordered(epoch, offset, data, daos_dsr::client::CellOrder::Visible).await;
         if result.is_ok() {
-            self.remembered.finish_write(if written > 0 { offset + written as u64 } else { 0 });
+            write.end(Event::Wrote(if written > 0 { offset + written as u64 } else { 0 }));
         }
         if written > 0 {
             self.end.set(self.end.get().max(offset + written as u64));
@@ -76,36 +84,28 @@ impl<T: Store> OpenFile<T> {
         (data, written, result.map_err(FsError::from))
     }
 
-    /// Marks the file. This handle's close leaves the mark while the result lasts.
-    pub(crate) async fn begin_array_write(&self) -> Result<ArrayWrite<'_>, FsError> {
-        let write = ArrayWrite::begin(&self.writes);
-        self.begin_writing().await.map(|()| write)
-    }
-
-    /// Whether the entry has the mark, and keeps it whatever others do.
-    fn holds_mark(&self) -> bool {
-        self.writing.get() && self.unstored_use().is_none()
+    /// Begins a write that may reach the array, and sees to it that the entry has the mark.
+    pub(crate) async fn begin_array_write(&self) -> Result<UnderWay<'_>, FsError> {
+        let write = self.state.begin(Event::BeginWrite);
+        if write.action == Action::AwaitMark {
+            self.mark().await?;
+        }
+        Ok(write)
     }
 
     /// Notes in the entry that the array may reach beyond the stored size.
-    pub(super) async fn begin_writing(&self) -> Result<(), FsError> {
-        if self.holds_mark() {
-            return Ok(());
-        }
+    async fn mark(&self) -> Result<(), FsError> {
         if self.shared.is_timed() {
             let _one = self.marking.acquire().await;
-            if !self.holds_mark() {
-                self.begin_writing_timed(true).await?;
-                self.writing.set(true);
-            }
-            return Ok(());
+            return self.mark_timed().await;
         }
         let (place, turn) = self.lock().await?;
-        if !self.writing.get() {
+        let marking = self.state.begin(Event::Mark);
+        if marking.action == Action::StoreMark {
             let records: [Record<'_>; 1] = [(akey::FLAGS, &flags_of(self.options, true))];
             place.document.update(turn.epoch(), &place.dkey, &records).await?;
-            self.writing.set(true);
         }
+        marking.end(Event::Marked(None));
         Ok(())
     }
 
@@ -134,8 +134,9 @@ impl<T: Store> OpenFile<T> {
             (akey::FLAGS, &flags),
         ];
         let records = if goes_on { &records[..] } else { &records[..4] };
+        let marking = goes_on.then(|| self.state.begin(Event::Mark));
         place.document.update(turn.epoch(), &place.dkey, records).await?;
-        self.writing.set(self.writing.get() || goes_on);
+        marking.into_iter().for_each(|marking| marking.end(Event::Marked(None)));
         Ok(())
     }
 
@@ -153,7 +154,7 @@ impl<T: Store> OpenFile<T> {
         leaves: &dyn Fn() -> bool,
     ) -> Result<(), FsError> {
         let has_written = self.may_have_written();
-        let tidies = last && self.is_marked.get() && self.shared.is_timed();
+        let tidies = last && self.state.phase() != Phase::Clean && self.shared.is_timed();
         if !(has_written || tidies) || self.place.borrow().is_none() {
             return Ok(());
         }
@@ -168,19 +169,8 @@ impl<T: Store> OpenFile<T> {
         if self.shared.is_timed() {
             let _one = self.marking.acquire().await;
             let reached = self.end.replace(0);
-            let changed = reached > 0;
-            // A write that begins from here on finds the mark cleared, and waits to set it again.
-            let ends = last && self.writes.get() == 0;
-            if ends {
-                self.writing.set(false);
-            }
-            let stored = match self.store_size_alone(changed, ends, leaves()).await {
-                Ok(false) => {
-                    self.store_size_timed(if changed { Times::Own } else { Times::Others }, ends, self.user())
-                        .await
-                }
-                stored => stored.map(drop),
-            };
+            let stored =
+                self.sync_timed(if reached > 0 { Times::Own } else { Times::Others }, last, leaves()).await;
             return match stored {
                 // Its entry has gone; what was written is where it was written.
                 Err(FsError::NotFound(_)) => Ok(()),
@@ -201,7 +191,7 @@ impl<T: Store> OpenFile<T> {
         let content = self.content(place, turn.epoch(), akeys_without_data()).await?;
         // Somebody else may have written before this handle was opened, and died.
         // While a write is under way the array's size is not final.
-        let reached = if content.writing && self.writes.get() == 0 {
+        let reached = if content.writing && !self.state.has_writes_in_flight() {
             self.exact_size(&content).await?
         } else {
             content.size

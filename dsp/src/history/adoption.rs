@@ -52,7 +52,7 @@ impl<E: Env> Fs<Container<E>> {
             let Some(found) = found.filter(|found| found.inode.writing) else { return Ok(()) };
             match File::at(shared, found.at, &found.inode)?.0.store_size_timed(Times::Kept, true, 0).await {
                 Err(FsError::NotFound(_)) => Ok(()),
-                stored => stored,
+                stored => stored.map(drop),
             }
         };
         for entries in entries.chunks(AT_ONCE).filter(|_| shared.is_timed()) {

@@ -1,6 +1,6 @@
 //! Attributes of nodes: telling them, and changing them.
 
-use std::{rc::Rc, time::Duration};
+use std::{ops::Range, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use daos_dsr::client::Array;
@@ -16,7 +16,10 @@ use super::{
 use crate::{
     Changes, ExtendedAttributes, FsError, Inode,
     attributes::xattrs,
-    file::{FILE_BYTES_MAX, stored_bytes::rounded},
+    file::{
+        FILE_BYTES_MAX,
+        stored_bytes::{WINDOW_BYTES, rounded},
+    },
     format::folder::{OwnTimes, Touch},
     lease::{Lease, Mode},
     timed::sizes::StoredSize,
@@ -154,7 +157,7 @@ impl<E: Env> Inner<E> {
         let (contents, _) = self.load(node).await?;
         if let Some(file) = node.handle().filter(|_| contents.inode.writing) {
             // The mark goes unless another client has the file open.
-            file.0.set_marked(true);
+            file.0.note_mark(true);
             let through = self.through(node).await?;
             let _ = file.0.store_size(true).await;
             drop(through);
@@ -199,10 +202,9 @@ impl<E: Env> Inner<E> {
                 .iter()
                 .chain([before])
                 .any(|known| known.inode.writing || known.inode.size > first_block);
-            if changes
-                .size
-                .is_some_and(|size| has_array || size > first_block || node.0.data.writes.get() > 0)
-            {
+            if changes.size.is_some_and(|size| {
+                has_array || size > first_block || node.0.data.state.has_writes_in_flight()
+            }) {
                 return Ok::<_, FsError>(false);
             }
             let mut inode = changes.applied_coarsely(&name, &before.inode, self.shared.now())?;
@@ -322,15 +324,26 @@ impl<E: Env> Inner<E> {
         // A file with a lost part can still be listed, removed, and read elsewhere.
         let Ok(measured) = Box::pin(measure).await else { return Ok((rounded(inode.size), Time::NEVER)) };
         let (bytes, until) = (measured.bytes, self.now() + ESTIMATE_BELIEVED);
-        estimate.set(measured.is_fragmented.then_some(Estimate {
-            stored_bytes: bytes,
-            size: inode.size,
-            until,
-        }));
+        let until = if measured.is_fragmented { until } else { Time(0) };
+        estimate.set(Some(Estimate { stored_bytes: bytes, size: inode.size, until }));
         node.with_cached(|cached| {
             Some(cached).filter(is_same).map(|cached| cached.stored_bytes = Some(bytes))
         });
         Ok((bytes, Time::NEVER))
+    }
+
+    /// Counts a write as new bytes of a large file. While this mount keeps writing it, the file is not measured again.
+    pub(super) fn estimate_write(&self, node: &Node<E>, written: Range<u64>) {
+        let estimate = &node.0.data.estimate;
+        if let Some(last) = estimate.get().filter(|last| last.size > WINDOW_BYTES) {
+            let (stored_bytes, size) =
+                (last.stored_bytes.saturating_add(written.end - written.start), last.size.max(written.end));
+            estimate.set(Some(Estimate {
+                stored_bytes: stored_bytes.min(size),
+                size,
+                until: self.now() + ESTIMATE_BELIEVED,
+            }));
+        }
     }
 
     /// The times and links that a folder keeps of itself, and the lease under which they are cached.

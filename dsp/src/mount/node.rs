@@ -17,6 +17,7 @@ use crate::{
     Changes, Directory, File, FsError, Inode,
     directory::{Place, entry::Read},
     error::shown,
+    file::state::Writing,
     format::folder::{OwnTimes, Touch},
     lease::{Lease, Mode},
 };
@@ -187,10 +188,8 @@ pub(super) struct Data<E: Env> {
     pub(super) gathered: RefCell<Gathered>,
     /// The ranges of the round that is under way.
     pub(super) in_flight: RefCell<Vec<Range<u64>>>,
-    /// Writes under the write lease that wait for media.
-    pub(super) writes: Cell<u32>,
-    /// The stored entry has the mark, and keeps it while there are such writes.
-    pub(super) is_marked: Cell<bool>,
+    /// The mark under the write lease, and the writes that wait for media. Without that lease the library's handle has the state.
+    pub(super) state: Writing,
     /// When it was written last since its first open; 0 if never.
     pub(super) written_at: Cell<Time>,
     /// It was written under a lease, so its use has to be stored.
@@ -201,7 +200,7 @@ pub(super) struct Data<E: Env> {
     pub(super) estimate: Cell<Option<Estimate>>,
 }
 
-/// The stored bytes of a file of very many small writes. It outlasts leases, which every append of another client ends.
+/// The last measure of a file's stored bytes. It outlasts leases, and is believed for a while if measuring again would be dear.
 #[derive(Clone, Copy)]
 pub(super) struct Estimate {
     pub(super) stored_bytes: u64,
@@ -280,7 +279,7 @@ impl<E: Env> Node<E> {
                 making: Semaphore::new(1),
             })
         });
-        let (opens, handle, gathered, in_flight, writes, is_marked, written_at, tidy_at) = Default::default();
+        let (opens, handle, gathered, in_flight, state, written_at, tidy_at) = Default::default();
         let appending = Semaphore::new(1);
         Self(Rc::new(State {
             object,
@@ -303,8 +302,7 @@ impl<E: Env> Node<E> {
                 handle,
                 gathered,
                 in_flight,
-                writes,
-                is_marked,
+                state,
                 written_at,
                 is_written: Cell::new(false),
                 appending,

@@ -132,8 +132,9 @@ impl<E: Env> Inner<E> {
     async fn store_use(&self, node: &Node<E>, file: &File<Container<E>>) -> Result<(), FsError> {
         if node.0.data.is_written.get() {
             match Box::pin(file.0.claim_to_write()).await {
-                Err(FsError::Storage(error)) if !is_away(&error) => node.0.data.is_written.set(false),
-                stored => stored?,
+                Ok(()) => {}
+                Err(FsError::Storage(error)) if is_away(&error) => return Err(error.into()),
+                Err(_) => node.0.data.is_written.set(false),
             }
         }
         Ok(())

@@ -102,7 +102,7 @@ impl<E: Env> Inner<E> {
     ) -> Result<Vec<Bytes>, FsError> {
         let data = &node.0.data;
         // Every write drops what was read ahead, so it is right if no write was unfinished when it was asked for.
-        let is_stored = data.writes.get() == 0 && !data.has_unstored(&(0..FILE_BYTES_MAX));
+        let is_stored = !data.state.has_writes_in_flight() && !data.has_unstored(&(0..FILE_BYTES_MAX));
         let plan = |cached: &mut super::node::Cached| {
             let (ahead, size) = (cached.ahead.get_or_insert_default(), cached.now.inode.size);
             let plan = ahead.borrow_mut().plan(&range, size, self.cells_at_once() as u64, &self.read_ahead);

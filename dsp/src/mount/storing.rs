@@ -27,6 +27,7 @@ use crate::{
     FsError,
     directory::making::beside,
     error::shown,
+    file::state::{Action, Event, Proof},
     format::{layout::akey, shrinking::shrunk},
     lease::Lease,
 };
@@ -114,7 +115,7 @@ impl<E: Env> Inner<E> {
 
     async fn store_dirty(self: &Rc<Self>, node: &Node<E>, reach: Reach) {
         // Not within the node's turn: a write may need that for its mark.
-        while reach == Reach::Final && node.0.data.writes.get() > 0 {
+        while reach == Reach::Final && node.0.data.state.has_writes_in_flight() {
             self.stored.notified().await;
         }
         let _one = node.0.storing.acquire().await;
@@ -152,7 +153,7 @@ impl<E: Env> Inner<E> {
 
     fn is_clean(&self, node: &Node<E>) -> bool {
         let data = &node.0.data;
-        data.writes.get() == 0
+        !data.state.has_writes_in_flight()
             && data.gathered.borrow().is_empty()
             && !node.is_unmade()
             && !self.has_pending_names(node)
@@ -186,14 +187,14 @@ impl<E: Env> Inner<E> {
         if !extents.is_empty() || reach == Reach::Mark {
             data.in_flight
                 .replace(extents.iter().map(|(start, bytes)| *start..start + bytes.len() as u64).collect());
-            let mut marked = Ok(());
+            let (marking, mut marked) = (data.state.begin(Event::Mark), Ok(()));
             if stored.as_ref().is_none_or(|stored| !stored.inode.writing || stored.first != now.first) {
                 let mut entry = now.clone();
                 entry.inode.size = stored.map_or(0, |stored| stored.inode.size).max(now.first.len() as u64);
                 (entry.inode.writing, entry.inode.is_dense) = (true, false);
                 marked = self.put_entry(node, entry).await;
             }
-            data.is_marked.set(marked.is_ok());
+            marking.end(if marked.is_ok() { Event::Marked(Some(Proof::WriteLease)) } else { Event::Failed });
             let written = self.write_extents(node, extents, marked).await;
             data.in_flight.take();
             written?;
@@ -210,14 +211,20 @@ impl<E: Env> Inner<E> {
         if reach <= Reach::Data && stored.as_ref().is_some_and(is_readable) {
             return Ok(());
         }
-        let unmarks = reach >= Reach::Tidy && is_quiet && data.writes.get() == 0;
+        let closing = (reach >= Reach::Tidy && is_quiet).then(|| data.state.begin(Event::Close));
+        let unmarks = closing.as_ref().is_some_and(|closing| closing.action != Action::KeepMark);
         now.inode.writing = !unmarks && stored.as_ref().is_some_and(|stored| stored.inode.writing);
         now.inode.is_dense &= !now.inode.writing;
-        data.is_marked.set(now.inode.writing);
-        match stored.as_ref() == Some(&now) {
-            true => Ok(()),
-            false => self.put_entry(node, now).await,
+        debug_assert_eq!(
+            now.inode.writing,
+            data.state.holds_mark(),
+            "the state of a file contradicts its entry"
+        );
+        if stored.as_ref() != Some(&now) {
+            self.put_entry(node, now).await?;
         }
+        closing.into_iter().for_each(|closing| closing.end(Event::Closed));
+        Ok(())
     }
 
     /// Writes extents, several at once, unless `marked` is an error. Their memory is given back in any case.
@@ -356,7 +363,7 @@ impl<E: Env> Inner<E> {
     /// A store has failed for good. The node shows what the targets have from now on.
     pub(super) fn fail(&self, node: &Node<E>, error: FsError) {
         self.drop_gathered(node);
-        node.0.data.is_marked.set(false);
+        node.0.data.state.handle(Event::Abandon);
         let was_created =
             node.0.cached.take().is_some_and(|cached| cached.stored.is_none()) || node.is_unmade();
         let changed = if was_created { node.parent() } else { Some(node.clone()) };

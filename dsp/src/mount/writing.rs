@@ -6,7 +6,7 @@ use bytes::Bytes;
 use daos_dsr::class::CELL_BYTES;
 use daos_dsr::client::CellOrder;
 use daos_types::Epoch;
-use daos_xstream::{Env, IoBuffer, boxed};
+use daos_xstream::{Env, IoBuffer, boxed, sync::Notify};
 
 use super::{
     Inner, Mount, Node,
@@ -18,16 +18,19 @@ use super::{
 use crate::{
     FsError,
     error::shown,
-    file::{FILE_BYTES_MAX, stored_bytes::rounded},
+    file::{
+        FILE_BYTES_MAX,
+        state::{Action, Event},
+        stored_bytes::rounded,
+    },
 };
 
-/// A write under the write lease that waits for media. The lease is not given back, and the mark stays, while it lasts.
-struct Write<'a, E: Env>(&'a Inner<E>, &'a Node<E>);
+/// Wakes those who wait for the end of a write, when it is dropped.
+struct Waking<'a>(&'a Notify);
 
-impl<E: Env> Drop for Write<'_, E> {
+impl Drop for Waking<'_> {
     fn drop(&mut self) {
-        self.1.0.data.writes.update(|writes| writes - 1);
-        self.0.stored.notify_all();
+        self.0.notify_all();
     }
 }
 
@@ -73,6 +76,9 @@ impl<E: Env> Inner<E> {
         node.check_stored(node.failures())?;
         if data.is_empty() {
             return Ok(0);
+        }
+        if let Some(offset) = offset.filter(|offset| *offset <= FILE_BYTES_MAX) {
+            self.estimate_write(node, offset..offset + data.len() as u64);
         }
         let room = room_to_write(data.len() as u64);
         let (size, gathers) = loop {
@@ -154,8 +160,9 @@ impl<E: Env> Inner<E> {
         order: CellOrder,
     ) -> Result<usize, FsError> {
         let (data, failures, start) = (&node.0.data, node.failures(), offset + head.len() as u64);
-        data.writes.update(|writes| writes + 1);
-        let _write = Write(self, node);
+        let _waking = Waking(&self.stored);
+        // The lease is not given back, and the mark stays, while it lasts. The cached inode has the size, and `fail` handles doubts.
+        let write = data.state.begin(Event::BeginWrite).or_else(Event::Wrote(0));
         if !head.is_empty() {
             self.write_first(node, offset, head);
             self.note_written(node, offset..start);
@@ -164,7 +171,7 @@ impl<E: Env> Inner<E> {
             self.store(node, Reach::All).await;
             return node.check_stored(failures).map(|()| head.len());
         }
-        if !head.is_empty() || !data.is_marked.get() || data.has_unstored(&(0..FILE_BYTES_MAX)) {
+        if !head.is_empty() || write.action == Action::AwaitMark || data.has_unstored(&(0..FILE_BYTES_MAX)) {
             // If this mount dies, the times that are stored with the mark tell others that their pages are old.
             let now = self.shared.now();
             node.with_cached(|Cached { now: contents, .. }| {
@@ -174,6 +181,7 @@ impl<E: Env> Inner<E> {
             self.store(node, Reach::Mark).await;
             node.check_stored(failures)?;
         }
+        debug_assert!(data.state.holds_mark(), "a write to the array of an unmarked file");
         let file = self.handle_of(node)?;
         let (_, written, result) =
             file.0.array.write_ordered(Epoch::MAX, start, tail.to_buffer(), order).await;

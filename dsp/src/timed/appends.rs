@@ -9,17 +9,16 @@
 
 use std::ops::Range;
 
-use daos_dsr::client::{Condition, Record};
+use daos_dsr::client::Condition;
 use daos_types::Epoch;
 use daos_xstream::Defect;
 
 use crate::{
     APPEND_BYTES_MAX, FsError,
     error::shown,
-    file::{FILE_BYTES_MAX, OpenFile},
-    format::layout::akey,
+    file::{FILE_BYTES_MAX, OpenFile, state::Event},
     fs::Store,
-    timed::timed_file::STATE,
+    timed::entry_change::EntryChange,
 };
 
 /// A canary: an append overwrites what another client has written since the size was asked for.
@@ -34,7 +33,9 @@ impl<T: Store> OpenFile<T> {
         let data = &data[..data.len().min(CALL_BYTES_MAX)];
         let is_long = data.len() > APPEND_BYTES_MAX;
         let (_write, number) = match is_long {
-            true => (Some(self.begin_array_write().await?), self.shared.user_or_new(0)),
+            true => {
+                (Some(self.begin_array_write().await?.or_else(Event::Wrote(0))), self.shared.user_or_new(0))
+            }
             false => (None, 0),
         };
         let mut written: Option<Range<u64>> = None;
@@ -80,17 +81,13 @@ impl<T: Store> OpenFile<T> {
             }
             let (head, tail) =
                 data.split_at(first_block.saturating_sub(offset).min(data.len() as u64) as usize);
-            let [size, now, changed] =
-                [end, self.now(), entry.inode.next_change(self.now())].map(u64::to_le_bytes);
-            let mut records: Vec<Record<'_>> =
-                vec![(akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &changed)];
-            let (mut same, mut first) = (STATE.to_vec(), Vec::new());
+            let (mut change, mut first) =
+                (EntryChange::of(&entry).size(end).modified(self.now()).only_if(turn), Vec::new());
             if !head.is_empty() {
                 first.extend_from_slice(entry.stored.first());
                 first.resize(offset as usize, 0);
                 first.extend_from_slice(head);
-                records.push((akey::DATA, &first));
-                same.push(akey::DATA);
+                change = change.edited_first(&first);
             }
             let mut steps = match tail {
                 [] => Vec::new(),
@@ -99,7 +96,7 @@ impl<T: Store> OpenFile<T> {
             if entry.inode.writing && !self.targets().has_defect(BLIND_APPEND) {
                 steps.iter_mut().for_each(|step| step.conditions.push(Condition::EndsBy(offset)));
             }
-            if self.try_write(&entry, (&same, &records), steps, (&[], Some(turn))).await? {
+            if self.try_write(&change, steps, &[]).await? {
                 return Ok(Some(offset));
             }
         }

@@ -4,26 +4,26 @@
 //!
 //! * The mark goes only in a transaction that finds no other use, and the entry as it was before the size was learnt.
 //! * A writer stores its times, or has seen the entry change after its last write. So whoever has learnt a size before that write is refused.
-//! * The array is asked for its size only after no other use was found. A [sole writer](super::remembered) does not ask.
+//! * The array is asked for its size only after no other use was found. A [sole writer](Proof::EntryUnread) does not ask.
 //! * The mark stays if a use has begun since then. A writer that dies, or drops its handle, stores no times.
 
+use std::rc::Rc;
+
 use daos_dsm::rpc::object::flags;
-use daos_dsr::client::{Change, Condition, Record, Step};
+use daos_dsr::client::{Change, Condition, Step};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::Defect;
 
 use crate::{
     FsError,
     directory::entry::Read,
-    file::OpenFile,
-    format::layout::akey,
+    file::{
+        OpenFile,
+        state::{Action, Event, Phase, Proof},
+    },
     fs::{Shared, Store},
     timed::{
-        flags_of,
-        in_use::is_in_use,
-        is_outdated,
-        sizes::Reached,
-        timed_file::{STATE, has_held},
+        entry_change::EntryChange, in_use::is_in_use, is_outdated, sizes::Reached, timed_file::has_held,
         uses::UseState,
     },
 };
@@ -69,57 +69,75 @@ impl<T: Store> Shared<T> {
 }
 
 impl<T: Store> OpenFile<T> {
-    /// Stores the time of the last change, if the file was `changed`. With a `size`, the mark goes if the other step finds no other use.
-    async fn store(
-        &self,
-        entry: &Read<T>,
-        changed: bool,
-        size: Option<(Reached, Step<'static>)>,
-        sole: &[u16],
-    ) -> Result<(), FsError> {
-        // A writer that has died has left its time with the array alone.
-        let unstored =
-            size.as_ref().map(|(reached, _)| reached.written_at).filter(|at| *at > entry.inode.changed);
-        let time = changed.then(|| self.time_of_writes(entry.inode.modified)).max(unstored);
-        let (changed, time) = (time.is_some(), time.unwrap_or_default());
-        let (modified, later) = (time.to_le_bytes(), entry.inode.next_change(time).to_le_bytes());
-        let (size, unused) = size.map(|(reached, unused)| (reached.size.to_le_bytes(), unused)).unzip();
-        let flags = flags_of(entry.inode.options, false);
-        let mut records: Vec<Record<'_>> = Vec::new();
-        if changed {
-            records.extend([(akey::MTIME, &modified[..]), (akey::CTIME, &later)]);
+    /// The marked entry and the file's size, if this handle is the sole writer and has no write in flight.
+    pub(crate) fn as_sole_writer(&self) -> Option<(Rc<Read<T>>, u64)> {
+        match self.state.phase() {
+            Phase::Exclusive(proof) if !self.state.has_writes_in_flight() => self.entry_under(proof),
+            _ => None,
         }
-        if let Some(size) = &size {
-            records.extend([(akey::SIZE, &size[..]), (akey::FLAGS, &flags)]);
+    }
+
+    fn entry_under(&self, proof: Proof) -> Option<(Rc<Read<T>>, u64)> {
+        let Proof::EntryUnread { end } = proof else { return None };
+        let entry = self.remembered.entry().filter(|entry| entry.inode.writing)?;
+        let size = entry.inode.size.max(end);
+        Some((entry, size))
+    }
+
+    /// Stores `times`. At the `last` close it also stores the size and clears the mark, unless another client uses the file.
+    /// If the handle `leaves` the file, the request of a sole writer also ends its use. The caller has the turn to mark.
+    pub(crate) async fn sync_timed(&self, times: Times, last: bool, leaves: bool) -> Result<(), FsError> {
+        let closing = last.then(|| self.state.begin(Event::Close));
+        let action = closing.as_ref().map_or(Action::None, |closing| closing.action);
+        let is_stored = match action {
+            Action::StoreSize(proof) => self.close_as_sole_writer(proof, times, leaves).await?,
+            Action::AskShards => false,
+            _ => match self.as_sole_writer().filter(|_| times == Times::Own) {
+                Some((entry, _)) => has_held(self.store(&entry, times, None, &[]).await)?,
+                None => false,
+            },
+        };
+        let ends = matches!(action, Action::StoreSize(_) | Action::AskShards);
+        if is_stored || self.store_size_timed(times, ends, self.user()).await? {
+            closing.into_iter().for_each(|closing| closing.end(Event::Closed));
         }
-        self.change(entry, (STATE, &records), Vec::from_iter(unused), (sole, None)).await?;
-        self.set_marked(size.is_none() && entry.inode.writing);
         Ok(())
     }
 
-    /// Does the work of [`store_size_timed`](Self::store_size_timed) with one request, if this handle is the sole writer. False: it is not.
-    /// If the handle `leaves` the file, that request also ends its use.
-    pub(crate) async fn store_size_alone(
+    /// Stores `times`. With a `size`, the mark goes if the other step finds no other use.
+    async fn store(
         &self,
-        changed: bool,
-        ends: bool,
-        leaves: bool,
-    ) -> Result<bool, FsError> {
-        let Some((entry, size)) = self.remembered.sole().filter(|_| changed || ends) else {
-            return Ok(false);
-        };
-        if !ends {
-            return has_held(self.store(&entry, changed, None, &[]).await);
+        entry: &Read<T>,
+        times: Times,
+        size: Option<(Reached, Step<'static>)>,
+        sole: &[u16],
+    ) -> Result<(), FsError> {
+        let (reached, unused) = size.unzip();
+        let own = (times == Times::Own).then(|| self.time_of_writes(entry.inode.modified));
+        // A writer that has died has left its time with the array alone.
+        let unstored = reached
+            .map(|reached| reached.written_at)
+            .filter(|at| times != Times::Kept && *at > entry.inode.changed);
+        let mut change = EntryChange::of(entry);
+        if let Some(time) = own.max(unstored) {
+            change = change.modified(time);
         }
+        if let Some(reached) = reached {
+            change = change.size(reached.size).marked(false);
+        }
+        self.change(&change, (Vec::from_iter(unused), None), sole).await
+    }
+
+    /// Stores the size and clears the mark with one request. False: somebody else has read the entry, or uses the file.
+    async fn close_as_sole_writer(&self, proof: Proof, times: Times, leaves: bool) -> Result<bool, FsError> {
+        let Some((entry, size)) = self.entry_under(proof) else { return Ok(false) };
         let unused = self.shared.step_to_be_alone(self.object(), self.user())?;
         let is_at_home = entry.at.address()?.ordinal == unused.at.ordinal;
         let ending = self.in_use.borrow().clone().filter(|_| leaves && is_at_home && self.is_protected());
         // An open of the file from here on begins its own use.
         ending.iter().for_each(|in_use| in_use.state.set(UseState::Ending));
         let sole = [flags::UNREAD, if ending.is_some() { flags::ENDS_USE } else { 0 }];
-        let stored =
-            self.store(&entry, changed, Some((Reached { size, written_at: 0 }, unused)), &sole).await;
-        self.remembered.end_sole();
+        let stored = self.store(&entry, times, Some((Reached { size, written_at: 0 }, unused)), &sole).await;
         let is_made = !is_used(&stored) && has_held(stored)?;
         ending
             .iter()
@@ -127,14 +145,14 @@ impl<T: Store> OpenFile<T> {
         Ok(is_made)
     }
 
-    /// Stores these `times`. If this mount `ends` to write, and nobody else has the file
-    /// open, also its size, and that nobody writes any more. Then one request tells others all about it.
+    /// Stores `times`. If this client `ends` to write, and nobody but `user` has the file open, it also stores the size and clears the mark.
+    /// Returns whether the entry is known to have no mark.
     pub(crate) async fn store_size_timed(
         &self,
         times: Times,
         mut ends: bool,
         user: u64,
-    ) -> Result<(), FsError> {
+    ) -> Result<bool, FsError> {
         let changed = times == Times::Own;
         let (user, mut refusals, mut first_seen) = (self.shared.user_or_new(user), 0, None);
         while changed || ends {
@@ -142,7 +160,9 @@ impl<T: Store> OpenFile<T> {
             let inode = &entry.inode;
             if changed && !inode.writing {
                 // A rollback has taken the mark away, or a crash has forgotten a use of release 0.4.0.
-                self.begin_writing_timed(false).await?;
+                self.use_to_write().await?;
+                self.try_write(&EntryChange::of(&entry).marked(true).changed(self.now()), Vec::new(), &[])
+                    .await?;
                 continue;
             }
             ends &= inode.writing && !self.targets().has_defect(KEPT_MARK);
@@ -158,26 +178,23 @@ impl<T: Store> OpenFile<T> {
             let has_later_time = *first_seen.get_or_insert(inode.changed) != inode.changed
                 && self.time_of_writes(inode.modified) == inode.modified;
             if !ends && (!changed || has_later_time) {
-                self.set_marked(inode.writing);
-                break;
+                return Ok(!inode.writing);
             }
             let stored = match alone {
                 Some(step) => {
                     let end = self.array().end(Epoch::MAX).await?;
-                    let written_at = if times == Times::Kept { 0 } else { end.written_at };
-                    let reached = Reached { size: inode.size.max(end.size), written_at };
-                    self.store(&entry, changed, Some((reached, step)), &[0, flags::UNREAD]).await
+                    let reached = Reached { size: inode.size.max(end.size), written_at: end.written_at };
+                    self.store(&entry, times, Some((reached, step)), &[0, flags::UNREAD]).await
                 }
-                None => self.store(&entry, changed, None, &[]).await,
+                None => self.store(&entry, times, None, &[]).await,
             };
             refusals += 1;
             if is_used(&stored) {
-                self.set_marked(true);
                 ends = false;
             } else if has_held(stored)? {
-                break;
+                return Ok(ends);
             }
         }
-        Ok(())
+        Ok(false)
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     error::shown,
     format::inode::{akeys_without_data, records_of},
     fs::{Shared, Store},
-    timed::{attempts::Attempts, is_outdated, timed_file::STATE, transaction::Transaction},
+    timed::{attempts::Attempts, entry_change::STATE, is_outdated, transaction::Transaction},
 };
 
 /// A canary: a step of a wide cut removes bytes, and leaves the size.

@@ -38,7 +38,7 @@ pub struct Seen<T> {
     entry: Option<Read<T>>,
     /// For the next edit.
     reserved: Cell<Option<ObjectId>>,
-    /// The size of a file that its [sole writer](super::remembered) has finished, if nobody has read the entry.
+    /// The size of a file that its [sole writer](crate::file::state::Proof::EntryUnread) has finished, if nobody has read the entry.
     sole_size: Option<u64>,
 }
 
@@ -170,7 +170,8 @@ impl<T: Store> File<T> {
         // It has not been linked.
         let is_there =
             |entry: &Read<T>| (entry.at.document.id(), &entry.at.dkey) == (place.document.id(), &place.dkey);
-        let sole = self.0.remembered.sole_and_whole().filter(|(entry, _)| is_there(entry));
+        let sole =
+            self.0.as_sole_writer().filter(|(entry, _)| self.0.remembered.is_whole() && is_there(entry));
         let (entry, sole_size) = match sole.and_then(|(entry, size)| Some((entry.after(&[])?, size))) {
             Some((entry, size)) => (entry, Some(size)),
             None => (self.0.shared.read_existing(&place, Some(self.object()), Epoch::MAX, &ALL).await?, None),
@@ -202,7 +203,7 @@ impl<T: Store> Attempt<'_, T> {
 
     /// Each change of an inode gives it another time of change.
     fn require_unchanged(&mut self, entry: &Read<T>) -> Result<(), FsError> {
-        self.transaction.at(&entry.at, entry.stored.same(crate::timed::timed_file::STATE), Change::Nothing)
+        self.transaction.at(&entry.at, entry.stored.same(crate::timed::entry_change::STATE), Change::Nothing)
     }
 
     fn take_source(&mut self, entry: &Read<T>) -> Result<(), FsError> {

@@ -38,6 +38,7 @@ pub(crate) mod attempts;
 pub(crate) mod closing;
 pub(crate) mod cuts;
 pub(crate) mod edits;
+pub(crate) mod entry_change;
 pub(crate) mod file_locks;
 mod freeing;
 pub(crate) mod in_use;

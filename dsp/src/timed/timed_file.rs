@@ -10,26 +10,23 @@
 use std::rc::Rc;
 
 use daos_dsm::rpc::object::flags;
-use daos_dsr::client::{Change, Condition, Record, Step};
+use daos_dsr::client::{Change, Step};
 use daos_types::Epoch;
 
 use crate::{
     FsError, Inode,
     directory::{Place, entry::Read},
-    file::OpenFile,
-    format::{inode::AKEYS, layout::akey},
+    file::{
+        OpenFile,
+        state::{Event, Proof},
+    },
+    format::inode::AKEYS,
     fs::Store,
-    timed::{flags_of, is_outdated, sizes::StoredSize},
+    timed::{entry_change::EntryChange, is_outdated, sizes::StoredSize, uses::gone_if_leaving},
 };
 
 /// Most bytes that come together if some of them lie in the first block of a file and others in its array.
 const TOGETHER_BYTES_MAX: usize = 64 << 10;
-
-/// What changes whenever somebody writes, appends or cuts. A cut may leave the size as it was.
-pub(crate) const STATE: &[&[u8]] = &[akey::OBJECT, akey::SIZE, akey::FLAGS, akey::CTIME];
-
-/// The same with the first block.
-const STATE_AND_FIRST: &[&[u8]] = &[akey::OBJECT, akey::SIZE, akey::FLAGS, akey::CTIME, akey::DATA];
 
 /// Whether a change was made. False: what it was built upon has changed.
 pub(crate) fn has_held(changed: Result<(), FsError>) -> Result<bool, FsError> {
@@ -50,7 +47,7 @@ impl<T: Store> OpenFile<T> {
         Ok(entry)
     }
 
-    /// The entry on which to build a change whose conditions include [`STATE`]: the remembered one, if that is `useful`.
+    /// The entry on which to build a change whose conditions include its state: the remembered one, if that is `useful`.
     pub(super) async fn basis(&self, useful: impl FnOnce(&Inode) -> bool) -> Result<Rc<Read<T>>, FsError> {
         self.place()?;
         match self.remembered.entry().filter(|entry| useful(&entry.inode)) {
@@ -76,68 +73,51 @@ impl<T: Store> OpenFile<T> {
         Ok((inode, first))
     }
 
-    /// Makes a change of the entry that was built upon what `same` of it were; false if that has changed.
-    pub(crate) async fn try_change(
+    /// Makes a writer's change, with further steps. The writer's use is stored with it. False if the entry has changed.
+    pub(crate) async fn try_write(
         &self,
-        entry: &Read<T>,
-        change: (&[&'static [u8]], &[Record<'_>]),
+        change: &EntryChange<'_, T>,
         steps: Vec<Step<'_>>,
-    ) -> Result<bool, FsError> {
-        self.try_write(entry, change, steps, (&[], None)).await
-    }
-
-    /// Like [`change`](Self::change), for a writer: its use is stored with the change. False if the entry has changed.
-    pub(super) async fn try_write(
-        &self,
-        entry: &Read<T>,
-        change: (&[&'static [u8]], &[Record<'_>]),
-        mut steps: Vec<Step<'_>>,
-        terms: (&[u16], Option<Condition<'static>>),
+        sole: &[u16],
     ) -> Result<bool, FsError> {
         let in_use = self.unstored_use();
-        steps.extend(in_use.as_ref().map(|in_use| in_use.step_to_store(&self.shared)).transpose()?);
-        let is_made = has_held(self.change(entry, change, steps, terms).await)?;
+        let last = in_use.as_ref().map(|in_use| in_use.step_to_store(&self.shared)).transpose()?;
+        let is_made = has_held(self.change(change, (steps, last), sole).await)?;
         in_use.filter(|_| is_made).inspect(|in_use| in_use.is_stored.set(true));
         Ok(is_made)
     }
 
-    /// Makes a change that may mark the file. If it does, this handle becomes the sole writer.
-    async fn try_mark(
-        &self,
-        entry: &Read<T>,
-        change: (&[&'static [u8]], &[Record<'_>]),
-    ) -> Result<bool, FsError> {
+    /// Makes a change that sets the mark. If nobody else has set it, this handle becomes the sole writer. The caller has the turn to mark.
+    async fn try_mark(&self, change: EntryChange<'_, T>) -> Result<bool, FsError> {
         // A handle that has written and finds no mark may have left bytes beyond the stored size.
-        let arms = !entry.inode.writing && !self.may_have_written();
+        let arms = !change.entry.inode.writing && !self.may_have_written();
         let sole: &[u16] = if arms { &[flags::ARMS] } else { &[] };
-        let is_made = self.try_write(entry, change, Vec::new(), (sole, None)).await?;
-        if is_made && arms {
-            self.remembered.begin_sole();
+        let marking = self.state.begin(Event::Mark);
+        if !self.try_write(&change.marked(true), Vec::new(), sole).await? {
+            return Ok(false);
         }
-        Ok(is_made)
+        marking.end(Event::Marked(arms.then_some(Proof::EntryUnread { end: 0 })));
+        if arms {
+            self.remembered.note_uncontended();
+        }
+        Ok(true)
     }
 
-    /// Sends a change of the entry with further steps, and remembers the outcome. The first steps get the flags `sole`,
-    /// and that of the entry a `further` condition.
-    pub(crate) async fn change(
+    /// Sends a change of the entry with further steps and a `last` one, and remembers the outcome. The first steps get the flags `sole`.
+    pub(super) async fn change(
         &self,
-        entry: &Read<T>,
-        (same, records): (&[&'static [u8]], &[Record<'_>]),
-        mut steps: Vec<Step<'_>>,
-        (sole, further): (&[u16], Option<Condition<'static>>),
+        change: &EntryChange<'_, T>,
+        (mut steps, last): (Vec<Step<'_>>, Option<Step<'static>>),
+        sole: &[u16],
     ) -> Result<(), FsError> {
-        let (mut same, written) = entry.stored.change(same, records);
-        same.extend(further);
+        let (entry, records) = (change.entry, change.records());
+        let (mut same, written) = entry.stored.change(change.same, &records);
+        same.extend(change.further);
         let records = written.records();
         // After the removal of old records of the entry, and before the array's steps.
         let position = steps.iter().take_while(|step| step.at.object == entry.at.document.id()).count();
         steps.insert(position, entry.at.document.step(&entry.at.dkey, same, Change::Set(&records))?);
-        if let Some(step) = self.shared.step_to_yield(self.object())? {
-            // The step that stores a use stays the last.
-            let stores =
-                steps.last().is_some_and(|last| matches!(last.conditions[..], [Condition::Writes(_)]));
-            steps.insert(steps.len() - usize::from(stores), step);
-        }
+        steps.extend(self.shared.step_to_yield(self.object())?.into_iter().chain(last));
         let made = match sole {
             [] => self.targets().transact(&steps).await,
             _ => self.targets().transact_sole(&steps, sole).await,
@@ -146,43 +126,32 @@ impl<T: Store> OpenFile<T> {
             Ok(()) => self.remembered.note_written(entry.after(&records)),
             Err(_) => self.remembered.forget(),
         }
-        Ok(made?)
+        made.map_err(gone_if_leaving)
     }
 
-    /// Notes in the entry that the array may reach beyond the stored size. If a write `follows`, the time of modification comes with
-    /// that: a writer that dies stores none.
-    pub(crate) async fn begin_writing_timed(&self, follows: bool) -> Result<(), FsError> {
+    /// Sets the mark, or joins those who have set it. The caller has the turn to mark.
+    pub(crate) async fn mark_timed(&self) -> Result<(), FsError> {
         self.use_to_write().await?;
         let mut seems_marked = self.remembered.entry().is_some_and(|entry| entry.inode.writing);
-        loop {
+        while !self.state.holds_mark() {
             if let Some(in_use) = self.unstored_use().filter(|_| seems_marked) {
                 in_use.store(&self.shared).await?;
             }
             let is_stored = self.unstored_use().is_none();
             let found = self.basis(|inode| !inode.writing).await?;
             seems_marked = found.inode.writing;
-            match seems_marked {
-                true if is_stored => return Ok(()),
-                true => continue,
-                false => {}
-            }
-            let flags = flags_of(found.inode.options, true);
-            // Caches that never see the mark tell by the time that the data has changed.
-            let changed = found.inode.next_change(self.now()).to_le_bytes();
-            let now = self.now().to_le_bytes();
-            let records = [(akey::FLAGS, &flags[..]), (akey::CTIME, &changed), (akey::MTIME, &now)];
-            let is_made = match follows {
-                true => self.try_mark(&found, (STATE, &records)).await?,
-                false => self.try_change(&found, (STATE, &records[..2]), Vec::new()).await?,
-            };
-            if is_made {
-                return Ok(());
+            if !seems_marked {
+                // Caches that never see the mark tell by the time that the data has changed.
+                self.try_mark(EntryChange::of(&found).modified(self.now())).await?;
+            } else if is_stored {
+                self.state.handle(Event::Join);
             }
         }
+        Ok(())
     }
 
     /// Others could remove the array of a file that is not in use while it is written.
-    async fn use_to_write(&self) -> Result<(), FsError> {
+    pub(super) async fn use_to_write(&self) -> Result<(), FsError> {
         self.begin_use()
             .await?
             .then_some(())
@@ -215,17 +184,11 @@ impl<T: Store> OpenFile<T> {
             let mut first = found.stored.first().to_vec();
             first.resize(first.len().max(offset + head), 0);
             first[offset..offset + head].copy_from_slice(&data[..head]);
-            let size = found.inode.size.max((offset + length) as u64).to_le_bytes();
-            let (now, changed) =
-                (self.now().to_le_bytes(), found.inode.next_change(self.now()).to_le_bytes());
-            let flags = flags_of(found.inode.options, true);
-            let mut records: Vec<Record<'_>> =
-                vec![(akey::DATA, &first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &changed)];
-            records.extend((length < data.len()).then_some((akey::FLAGS, &flags[..])));
-            let change = (STATE_AND_FIRST, &records[..]);
+            let size = found.inode.size.max((offset + length) as u64);
+            let change = EntryChange::of(&found).edited_first(&first).size(size).modified(self.now());
             let is_made = match length < data.len() {
-                true => self.try_mark(&found, change).await?,
-                false => self.try_change(&found, change, steps).await?,
+                true => self.try_mark(change).await?,
+                false => self.try_write(&change, steps, &[]).await?,
             };
             if is_made {
                 return Ok(length);

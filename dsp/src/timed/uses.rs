@@ -16,12 +16,13 @@ use std::{
 
 use daos_dsr::client::{Array, Change, Condition, DsrError, ObjectAddress, Step};
 use daos_types::ObjectId;
-use daos_xstream::{Time, boxed, sync::Notify};
+use daos_xstream::{Time, boxed, rpc::Status, sync::Notify};
 
 use crate::{
     FsError,
     format::layout,
     fs::{Shared, Store},
+    timed::has_status,
 };
 
 /// Uses, each with its number.
@@ -48,6 +49,14 @@ pub(crate) enum UseState {
     Ending,
     /// Its target does not know of it, so there is nothing to tell.
     Void,
+}
+
+/// The error of a transaction that stores a use. Its target refuses that of a file which it is removing.
+pub(super) fn gone_if_leaving(error: DsrError) -> FsError {
+    match has_status(&error, Status::NOT_FOUND) {
+        true => FsError::NotFound("the file was removed".to_owned()),
+        false => error.into(),
+    }
 }
 
 /// A file that this mount uses, until this is dropped.
@@ -80,7 +89,7 @@ impl InUse {
         loop {
             match shared.targets.transact(&[self.step_to_store(shared)?]).await {
                 Err(DsrError::StaleMap { .. }) => {}
-                stored => return Ok(stored.map(|()| self.is_stored.set(true))?),
+                stored => return stored.map(|()| self.is_stored.set(true)).map_err(gone_if_leaving),
             }
         }
     }
