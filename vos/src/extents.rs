@@ -24,6 +24,9 @@
 //! Nested, staggered and interleaved writes cost the same as others. A write costs one insertion, and a search for
 //! extents of its own epoch. The test `cost` counts both.
 //!
+//! That search does not see what the extents of one block hide in another. So once it has met many extents that overlap,
+//! [`newest_first`] takes over. It costs more for each extent, but skips most of the hidden ones.
+//!
 //! # Invariants
 //!
 //! * Extents of one epoch do not overlap. A write over an earlier one of its cookie and epoch cuts it: what remains
@@ -39,6 +42,9 @@ mod damaged;
 mod data;
 mod end;
 pub(crate) mod gather;
+mod newest_first;
+#[cfg(test)]
+mod overwritten;
 mod resolve;
 mod windows;
 mod write;
@@ -79,6 +85,14 @@ pub(crate) fn block_of(start: u64, end: u64) -> u64 {
 #[inline]
 pub(crate) fn level_of(block: u64) -> u32 {
     block.leading_zeros()
+}
+
+/// The bytes of a block, which is not 0.
+#[inline]
+fn bytes_of(block: u64) -> Range<u64> {
+    let level = level_of(block);
+    let first = (block & !(1 << (63 - level))) << level;
+    first..first + (1 << level)
 }
 
 /// The key, in the tree of an array, of the extent that `block` has of `epoch`.

@@ -14,7 +14,7 @@ use crate::{
 
 type World = SimEnv;
 
-const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 1, kind: WriterKind::Application };
+pub(super) const WRITER: Writer = Writer { cookie: Cookie(1), map_version: 1, kind: WriterKind::Application };
 const MIDDLE: u64 = 1 << 30;
 
 /// A history: which bytes are written when. Most write in the order of epochs, but none has to.
@@ -102,7 +102,7 @@ const HISTORIES: [History; 10] = [
     },
 ];
 
-async fn container(env: &World, count: u64) -> Container<World> {
+pub(super) async fn container(env: &World, count: u64) -> Container<World> {
     let options = PoolOptions {
         uuid: Uuid::from_u128(1),
         media: MediaKind::Heap,
@@ -149,11 +149,11 @@ fn cost(history: &History, count: u64) -> (f64, f64) {
     ended.expect("the run ends")
 }
 
-fn array() -> ObjectId {
+pub(super) fn array() -> ObjectId {
     ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, ObjectClass(1), (0, 0, 1))
 }
 
-fn put(container: &Container<World>, range: std::ops::Range<u64>, epoch: u64) {
+pub(super) fn put(container: &Container<World>, range: std::ops::Range<u64>, epoch: u64) {
     let bytes = vec![epoch as u8; (range.end - range.start) as usize];
     let chunk = 1u64 << 20;
     let mut sums = Vec::new();

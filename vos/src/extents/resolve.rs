@@ -4,11 +4,11 @@ use std::{collections::BinaryHeap, ops::ControlFlow, ops::Range};
 
 use daos_umem::Heap;
 
-use super::{each_level, level_of};
+use super::{bytes_of, each_level, newest_first};
 use crate::{
     Error, memory,
     records::{ArrayHead, Extent, Extents},
-    tree::{self, Summary},
+    tree::{self, Root, Summary},
 };
 
 /// A piece of an answer: bytes of the array, and the extent that is visible there (0: none).
@@ -21,14 +21,16 @@ pub(crate) struct Segment {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
-    start: u64,
-    end: u64,
-    epoch: u64,
-    extent: u64,
+    pub start: u64,
+    pub end: u64,
+    pub epoch: u64,
+    pub extent: u64,
 }
 
 /// What a descent to the next block costs, in extents that are looked at.
-const RESTART_COST: usize = 4;
+pub(super) const RESTART_COST: usize = 4;
+/// Overlapping extents that the search by blocks accepts, and one more for every two candidates.
+const OVERLAPS_MAX: usize = 64;
 
 /// Buffers of [`resolve`], kept so that a read allocates nothing.
 #[derive(Default)]
@@ -83,6 +85,11 @@ pub(super) struct Limit {
 
 impl Limit {
     pub const NONE: Self = Self { looked_at: usize::MAX, candidates: usize::MAX };
+
+    #[inline]
+    pub fn is_exceeded(self, scratch: &Scratch) -> bool {
+        scratch.looked_at > self.looked_at || scratch.candidates.len() > self.candidates
+    }
 }
 
 /// As [`resolve`], but gives up, and says no, where there is more than the limit.
@@ -101,13 +108,31 @@ pub(super) fn resolve_at_most(
         return Ok(true);
     }
     if let Some(head) = head {
-        collect(limit, heap, head, &range, epochs, scratch)?;
-        if scratch.looked_at > limit.looked_at || scratch.candidates.len() > limit.candidates {
+        if collect(limit, heap, head, &range, epochs, scratch)? == Collected::TooManyOverlaps {
+            #[cfg(test)]
+            counts::NEWEST_FIRST.set(counts::NEWEST_FIRST.get() + 1);
+            let Root::Node(root) = Root::decode(head.extents)? else {
+                return Err(super::corrupt(head.extents));
+            };
+            newest_first::collect(limit, heap, root, &range, epochs, scratch)?;
+        }
+        #[cfg(test)]
+        counts::LOOKED_AT.set(counts::LOOKED_AT.get() + scratch.looked_at as u64);
+        if limit.is_exceeded(scratch) {
             return Ok(false);
         }
     }
     paint(range, scratch);
     Ok(true)
+}
+
+/// How the search by blocks has ended.
+#[derive(PartialEq, Eq)]
+enum Collected {
+    /// It has all candidates, or has exceeded the limit.
+    Done,
+    /// It gave up, because [`newest_first`] is cheaper where much is hidden.
+    TooManyOverlaps,
 }
 
 /// Collects the extents that are visible among those of their block, up to the limit and one more.
@@ -118,14 +143,20 @@ fn collect(
     range: &Range<u64>,
     (floor, epoch): (u64, u64),
     scratch: &mut Scratch,
-) -> Result<(), Error> {
+) -> Result<Collected, Error> {
     let Scratch { candidates, looked_at, .. } = scratch;
     // Nothing below the epoch of an extent that covers the whole range is visible.
     let mut floor = floor;
+    // An extent surely overlaps others if its block hides it, or if the candidates have more bytes than the range.
+    let (mut overlaps, mut candidate_bytes) = (0, 0u64);
+    let mut collected = Collected::Done;
     each_level(head.levels, range, |low_block, high_block| {
         let low = u128::from(low_block) << 64;
         let mut high = u128::from(high_block) << 64 | u128::from(epoch);
-        while *looked_at <= limit.looked_at && candidates.len() <= limit.candidates {
+        while collected == Collected::Done
+            && *looked_at <= limit.looked_at
+            && candidates.len() <= limit.candidates
+        {
             // The block that is being looked at, and what its newer extents cover of the range. What they cover beyond it
             // does not count: an older one that sticks out there only must be passed by.
             let mut block = 0;
@@ -166,7 +197,15 @@ fn collect(
                 }
                 let (start, end) = (extent.start.max(range.start), extent.end.min(range.end));
                 let hidden = covered.start <= start && end <= covered.end;
+                if start < end && (hidden || candidate_bytes > range.end - range.start) {
+                    overlaps += 1;
+                    if overlaps > OVERLAPS_MAX + candidates.len() / 2 {
+                        collected = Collected::TooManyOverlaps;
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
                 if start < end && !hidden {
+                    candidate_bytes = candidate_bytes.saturating_add(end - start);
                     // All contain the middle of the block, and so does what they have in the range, or that lies on one
                     // side of it: there are no gaps.
                     covered = if covered.is_empty() {
@@ -193,15 +232,14 @@ fn collect(
             }
         }
         Ok(())
-    })
+    })?;
+    Ok(collected)
 }
 
 /// Whether `covered` leaves nothing of `range` open within `block`.
 fn covers(covered: &Range<u64>, block: u64, range: &Range<u64>) -> bool {
-    let level = level_of(block);
-    let first = (block & !(1 << (63 - level))) << level;
-    let last = first + ((1u64 << level) - 1);
-    covered.start <= first.max(range.start) && covered.end > last.min(range.end - 1)
+    let block = bytes_of(block);
+    covered.start <= block.start.max(range.start) && covered.end >= block.end.min(range.end)
 }
 
 /// Sweeps over the candidates from left to right; at each place the newest that is open is visible.
@@ -229,5 +267,18 @@ fn paint(range: Range<u64>, scratch: &mut Scratch) {
             _ => segments.push(Segment { start: position, end, extent }),
         }
         position = end;
+    }
+}
+
+/// What the searches of this thread have done, for tests.
+#[cfg(test)]
+pub(super) mod counts {
+    use std::cell::Cell;
+
+    thread_local! {
+        /// The sum of [`Scratch::looked_at`](super::Scratch::looked_at).
+        pub static LOOKED_AT: Cell<u64> = const { Cell::new(0) };
+        /// Searches that went on newest first.
+        pub static NEWEST_FIRST: Cell<u64> = const { Cell::new(0) };
     }
 }
