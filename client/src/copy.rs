@@ -38,6 +38,7 @@ mod privileges;
 mod restore;
 
 pub use between::between_with;
+pub(crate) use originals::stored_data;
 pub use privileges::Trust;
 pub use restore::{Restore, Step};
 

@@ -2,6 +2,9 @@
 //!
 //! A target that does not answer costs one [`call_timeout`](crate::ClientConfig::call_timeout), however many files it has. Each byte is
 //! read once, from the primary of its vpool: other replicas are the scrubber's work.
+//!
+//! Long holes are skipped. A search for data asks every shard, so a file is read in **spans**, and only a span whose first chunk is all
+//! zeros causes a search. A file without such chunks costs no request beyond its reads.
 
 mod guard;
 
@@ -9,6 +12,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     fmt,
+    ops::Range,
     rc::Rc,
 };
 
@@ -18,12 +22,16 @@ use daos_xstream::{Class, Env, IoBuffer, Spawn, boxed, rpc::Status, sync::Notify
 use serde::Serialize;
 
 use self::guard::Guard;
-use crate::{Container, DaosError, Objects};
+use crate::{Container, DaosError, Objects, copy::stored_data};
 
 /// Names that one request lists.
 const PAGE_NAMES: u32 = 512;
 /// Bytes that one request reads.
 const CHUNK_BYTES: u64 = 1 << 20;
+/// The shortest span. To read it costs about as many requests as a search for data.
+const SPAN_BYTES_MIN: u64 = 8 * CHUNK_BYTES;
+/// Spans double up to this length while they begin with data, so that many reads of one file can be under way.
+const SPAN_BYTES_MAX: u64 = 256 * CHUNK_BYTES;
 
 /// How much has been read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -35,7 +43,7 @@ pub struct Progress {
     pub directories: u64,
     /// Symbolic links. They are not followed.
     pub links: u64,
-    /// Bytes that were read.
+    /// Bytes that were read. Holes that were skipped do not count.
     pub bytes: u64,
     /// Files and folders that cannot be read.
     pub unreadable: u64,
@@ -154,7 +162,23 @@ type Reporter = Box<dyn FnMut(&Progress)>;
 enum Step<E: Env> {
     Page { directory: Directory<Targets<E>>, path: Path, anchor: Anchor },
     Entry { parent: Directory<Targets<E>>, name: Vec<u8>, path: Path },
-    Chunk { file: File<Targets<E>>, path: Path, offset: u64, size: u64 },
+    Span { file: File<Targets<E>>, path: Path, rest: Range<u64>, span_bytes: u64 },
+    Chunks { file: File<Targets<E>>, path: Path, range: Range<u64> },
+}
+
+/// What a chunk holds.
+enum Chunk {
+    Data,
+    /// A hole, or zeros that were written.
+    Zeros,
+}
+
+/// Chunks are compared with this, which is much faster than a test of each byte.
+static ZEROS: [u8; 4096] = [0; 4096];
+
+/// At most `bytes` from the start of a range, so that it ends with a chunk or with the range. `bytes` is a multiple of the chunk size.
+fn front(range: &Range<u64>, bytes: u64) -> Range<u64> {
+    range.start..(range.start - range.start % CHUNK_BYTES).saturating_add(bytes).min(range.end)
 }
 
 struct Walk<E: Env> {
@@ -215,7 +239,8 @@ impl<E: Env> Walk<E> {
         match step {
             Step::Page { directory, path, anchor } => self.page(directory, path, &anchor).await,
             Step::Entry { parent, name, path } => self.entry(&parent, &name, path).await,
-            Step::Chunk { file, path, offset, size } => self.chunk(file, path, offset, size).await,
+            Step::Span { file, path, rest, span_bytes } => self.span(file, path, rest, span_bytes).await,
+            Step::Chunks { file, path, range } => self.chunks(file, path, range).await,
         }
     }
 
@@ -272,30 +297,74 @@ impl<E: Env> Walk<E> {
                     progress.bytes += offset;
                 });
                 if let Some(file) = file.filter(|_| offset < inode.size) {
-                    self.push(Step::Chunk { file, path, offset, size: inode.size });
+                    self.push(Step::Span {
+                        file,
+                        path,
+                        rest: offset..inode.size,
+                        span_bytes: SPAN_BYTES_MIN,
+                    });
                 }
             }
         }
     }
 
-    async fn chunk(&self, file: File<Targets<E>>, path: Path, offset: u64, size: u64) {
-        if self.unreadable.borrow().contains_key(&*path) {
-            return;
+    /// Begins the next span of `rest`, which reaches to the end of the file.
+    async fn span(&self, file: File<Targets<E>>, path: Path, rest: Range<u64>, span_bytes: u64) {
+        if rest.end - rest.start <= span_bytes {
+            return self.push(Step::Chunks { file, path, range: rest });
         }
-        let end = (offset / CHUNK_BYTES + 1).saturating_mul(CHUNK_BYTES).min(size);
-        if end < size {
-            self.push(Step::Chunk { file: file.clone(), path: path.clone(), offset: end, size });
+        let first = front(&rest, CHUNK_BYTES);
+        let (range, span_bytes) = match self.read(&file, &path, first.clone()).await {
+            None => return,
+            Some(Chunk::Data) => {
+                (first.end..front(&rest, span_bytes).end, SPAN_BYTES_MAX.min(2 * span_bytes))
+            }
+            Some(Chunk::Zeros) => match stored_data(&file, first.end..rest.end).await {
+                Ok(Some(data)) => {
+                    let end = front(&(data.start..rest.end), SPAN_BYTES_MIN).end.max(data.end);
+                    (data.start..end, SPAN_BYTES_MIN)
+                }
+                Ok(None) | Err(FsError::NotFound(_)) => return,
+                Err(error) => return self.note(&path, Some(FileType::File), error),
+            },
+        };
+        let rest = range.end..rest.end;
+        self.push(Step::Chunks { file: file.clone(), path: path.clone(), range });
+        if !rest.is_empty() {
+            self.push(Step::Span { file, path, rest, span_bytes });
+        }
+    }
+
+    /// Reads the first chunk of a range, and leaves the others to a further step.
+    async fn chunks(&self, file: File<Targets<E>>, path: Path, range: Range<u64>) {
+        let first = front(&range, CHUNK_BYTES);
+        if first.end < range.end && !self.is_unreadable(&path) {
+            self.push(Step::Chunks { file: file.clone(), path: path.clone(), range: first.end..range.end });
+        }
+        self.read(&file, &path, first).await;
+    }
+
+    /// Reads one chunk. `None` if the file is unreadable, which is noted.
+    async fn read(&self, file: &File<Targets<E>>, path: &[u8], range: Range<u64>) -> Option<Chunk> {
+        if self.is_unreadable(path) {
+            return None;
         }
         let kept = self.buffers.borrow_mut().pop();
         let mut buffer = kept.unwrap_or_else(|| IoBuffer::zeroed(CHUNK_BYTES as usize));
-        buffer.set_len((end - offset) as usize);
-        match file.read_chunk(offset, buffer).await {
-            (buffer, Ok(())) => {
-                self.buffers.borrow_mut().push(buffer);
-                self.count(|progress| progress.bytes += end - offset);
-            }
-            (_, Err(error)) => self.note(&path, Some(FileType::File), error),
+        buffer.set_len((range.end - range.start) as usize);
+        let (buffer, read) = file.read_chunk(range.start, buffer).await;
+        if let Err(error) = read {
+            self.note(path, Some(FileType::File), error);
+            return None;
         }
+        let is_zeros = buffer.as_slice().chunks(ZEROS.len()).all(|part| part == &ZEROS[..part.len()]);
+        self.buffers.borrow_mut().push(buffer);
+        self.count(|progress| progress.bytes += range.end - range.start);
+        Some(if is_zeros { Chunk::Zeros } else { Chunk::Data })
+    }
+
+    fn is_unreadable(&self, path: &[u8]) -> bool {
+        self.unreadable.borrow().contains_key(path)
     }
 
     fn push(&self, step: Step<E>) {

@@ -137,8 +137,8 @@ pub(super) fn local_data(file: &fs::File, rest: Range<u64>) -> io::Result<Option
         .filter(|data| !data.is_empty()))
 }
 
-/// The same in a file of a container.
-pub(super) async fn stored_data<T: Store>(
+/// The first run of data within a range of a file in a container. If a target fails, it is the whole range, so no data is taken for a hole.
+pub(crate) async fn stored_data<T: Store>(
     file: &File<T>,
     rest: Range<u64>,
 ) -> Result<Option<Range<u64>>, FsError> {

@@ -117,6 +117,10 @@ impl<T: Store> TargetObjects for Guard<T> {
         self.ask(at.ordinal, self.targets.places(at, epoch, range)).await
     }
 
+    async fn end_of_gap(&self, at: ObjectAddress, epoch: Epoch, from: u64) -> Result<u64, DsrError> {
+        self.ask(at.ordinal, self.targets.end_of_gap(at, epoch, from)).await
+    }
+
     async fn query(&self, at: ObjectAddress, epoch: Epoch) -> Result<ObjectQuery, DsrError> {
         self.ask(at.ordinal, self.targets.query(at, epoch)).await
     }
