@@ -5,6 +5,7 @@
 //! * A process's `fcntl` locks end in `FLUSH`, before `close` returns.
 //! * The locks of a description (`flock`, `F_OFD_SETLK`) end in `RELEASE`, for which `close` does not wait. So a lock call first waits
 //!   for this mount's unlocks under way, and a refused `flock` looks again for a moment, for those of other mounts.
+//! * Only one mount at a time holds the lock by which SQLite announces a mapping of its WAL index.
 //! * A handover parks a wait between two attempts, where it has changed nothing.
 
 use std::{
@@ -36,6 +37,8 @@ const PAUSE_FIRST: Duration = Duration::from_millis(1);
 const PAUSE_LAST: Duration = Duration::from_millis(50);
 /// How long a refused `flock` that must not wait looks again.
 const RELEASE_GRACE: Duration = Duration::from_millis(200);
+/// Each SQLite connection in WAL mode holds a shared lock on this byte of `NAME-shm` while it maps that file.
+const WAL_INDEX_BYTE: u64 = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Owner {
@@ -169,9 +172,14 @@ async fn acquire(
 ) -> Result<(), Refused> {
     let (waits, is_flock) = (call.header().opcode == opcode::SETLKW, owner.kind == LockKind::Flock);
     let (mut pause, mut refused_at) = (PAUSE_FIRST, None);
+    let is_for_one_mount = announces_wal_index(file, lock);
     loop {
         let asked_at = tree.now();
-        if file.fs().lock(&file.node, owner.kind, lock).await?.is_none() {
+        let conflict = match is_for_one_mount {
+            true => file.fs().lock_for_one_mount(&file.node, owner.kind, lock).await?,
+            false => file.fs().lock(&file.node, owner.kind, lock).await?,
+        };
+        if conflict.is_none() {
             return Ok(());
         }
         if waits && is_flock && had_locks && refused_at.is_none() {
@@ -192,6 +200,13 @@ async fn acquire(
         }
         pause = (pause * 2).min(PAUSE_LAST);
     }
+}
+
+/// Whether SQLite takes this lock before it maps the index of a WAL. Mappings on two mounts do not see each other's stores, so
+/// connections on both would overwrite each other's commits. FUSE does not report the mapping itself.
+fn announces_wal_index(file: &OpenFile, lock: FileLock) -> bool {
+    (lock.first, lock.last) == (WAL_INDEX_BYTE, WAL_INDEX_BYTE)
+        && file.entry.place().is_some_and(|(_, name)| name.ends_with(b"-shm"))
 }
 
 /// Waits for the unlocks of closed descriptors of a file.

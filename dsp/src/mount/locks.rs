@@ -42,6 +42,17 @@ impl<E: Env> Mount<E> {
         self.0.change_locks(node.object(), LockCall::Lock, kind, lock).await
     }
 
+    /// Takes a lock that only owners on this mount can share. Any lock of another client on these bytes is in its way.
+    #[boxed]
+    pub async fn lock_for_one_mount(
+        &self,
+        node: &Node<E>,
+        kind: LockKind,
+        lock: FileLock,
+    ) -> Result<Option<FileLock>, FsError> {
+        self.0.change_locks(node.object(), LockCall::LockForOneHandle, kind, lock).await
+    }
+
     /// Says which lock would be in the way.
     #[boxed]
     pub async fn test_lock(

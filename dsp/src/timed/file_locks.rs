@@ -110,11 +110,11 @@ impl Held {
     }
 
     fn is_in_the_way_of(&self, other: &Self) -> bool {
-        self.kind == other.kind
-            && !self.has_same_owner(other)
-            && (self.lock.exclusive || other.lock.exclusive)
-            && self.lock.first <= other.lock.last
-            && other.lock.first <= self.lock.last
+        self.overlaps(other) && !self.has_same_owner(other) && (self.lock.exclusive || other.lock.exclusive)
+    }
+
+    fn overlaps(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.lock.first <= other.lock.last && other.lock.first <= self.lock.last
     }
 }
 
@@ -159,6 +159,8 @@ fn with(locks: &[Held], mut new: Held) -> Vec<Held> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockCall {
     Lock,
+    /// Takes a lock only if no other container handle has one of these bytes, not even a shared one.
+    LockForOneHandle,
     Test,
     Unlock,
 }
@@ -172,11 +174,15 @@ pub(crate) enum Outcome {
 
 impl LockCall {
     pub(crate) fn apply(self, locks: &[Held], own: Held) -> Result<Outcome, FsError> {
-        let after = match (self, locks.iter().find(|held| held.is_in_the_way_of(&own))) {
+        let conflicts = |held: &&Held| {
+            held.is_in_the_way_of(&own)
+                || self == Self::LockForOneHandle && held.handle != own.handle && held.overlaps(&own)
+        };
+        let after = match (self, locks.iter().find(conflicts)) {
             (Self::Unlock, _) => without(locks, &own),
             (_, Some(other)) => return Ok(Outcome::Refused(*other)),
             (Self::Test, None) => locks.to_vec(),
-            (Self::Lock, None) => with(locks, own),
+            (Self::Lock | Self::LockForOneHandle, None) => with(locks, own),
         };
         match after.len() > LOCKS_MAX.max(locks.len()) {
             true => Err(FsError::TooManyLocks(shown(b"the file"))),
