@@ -112,7 +112,7 @@ pub fn believed(tree: &Tree, entry: &Entry, until: Time) -> Duration {
 /// The attributes of a node. Notes that the kernel hears them.
 pub fn attributes(tree: &Tree, entry: &Entry, seen: &Seen) -> AttrOut {
     entry.access.set(Access::of(&seen.inode));
-    entry.pages.note_size(seen.inode.size, tree.now());
+    entry.pages.size.note_told(seen.inode.size, tree.now());
     let is_cacheable = !entry.is_stand_in() && !entry.pages.may_be_read_stale(seen);
     let valid = if is_cacheable { believed(tree, entry, seen.until) } else { Duration::ZERO };
     entry.told.set(attr(entry.ino, seen));

@@ -30,6 +30,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
     }
     let is_for_read = asked.flags & GETATTR_FH != 0;
     let entry = tree.nodes.get(call.node()).map_err(|refused| if is_for_read { EIO } else { refused })?;
+    let size_max = entry.pages.size.max(tree.now());
     let seen = match entry.number {
         ROOT => stat_root(tree, &entry).await?,
         _ => match on_file_or_successor(tree, call, &entry, async || entry.view.fs.stat(&entry.node()).await)
@@ -50,7 +51,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
         file.check_version(Some(seen.inode.changed))?;
     }
     Ok(Reply::of(&match is_for_read {
-        true => pages::attributes_for_read(tree, &entry, &seen).await,
+        true => pages::attributes_for_read(tree, &entry, asked.handle, &seen, size_max).await?,
         false => answers::attributes(tree, &entry, &seen),
     }))
 }
@@ -160,6 +161,9 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
     }
     let change = async || entry.view.fs.change(&entry.node(), changes.clone()).await;
     let seen = on_file_or_successor(tree, call, &entry, change).await?;
+    if has(valid::SIZE) {
+        entry.pages.size.note_set(seen.inode.size);
+    }
     if entry.number == ROOT {
         tree.root_seen.replace(Some(seen.clone()));
     }

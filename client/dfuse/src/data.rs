@@ -27,7 +27,7 @@ fn bytes_of(asked: &TransferIn) -> Range<u64> {
 pub async fn read(tree: &Tree, call: &Call) -> Outcome {
     let asked: TransferIn = call.arguments().take()?;
     let file = OpenFile::get(tree, asked.handle)?;
-    let _transfer = if asked.transfer_flags & TRANSFER_LOCKOWNER == 0 {
+    let transfer = if asked.transfer_flags & TRANSFER_LOCKOWNER == 0 {
         file.entry.pages.note_filled();
         let transfer = tree.transfers.begin(file.entry.number, Route::Cache, bytes_of(&asked)).await;
         transfer.renew_pages();
@@ -37,7 +37,12 @@ pub async fn read(tree: &Tree, call: &Call) -> Outcome {
     };
     let parts = file.fs().read_parts(&file.node, asked.offset, asked.size as usize).await?;
     file.check_version(file.node.version())?;
-    Ok(Reply { data: Some(Data { parts, _transfer }), ..Reply::default() })
+    let (size, length) = (&file.entry.pages.size, parts.iter().map(|part| part.len() as u64).sum::<u64>());
+    // The kernel takes a short read into its cache for the end of the file.
+    if transfer.is_some() && length < asked.size.into() && asked.offset + length < size.newest() {
+        size.note_told(asked.offset + length, tree.now());
+    }
+    Ok(Reply { data: Some(Data { parts, _transfer: transfer }), ..Reply::default() })
 }
 
 pub async fn write(tree: &Tree, call: &Call) -> Outcome {
@@ -74,6 +79,9 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
     // `O_SYNC` includes the bit of `O_DSYNC`.
     if flags.intersects(OFlags::SYNC | OFlags::DIRECT) || flags::is_synchronous(entry) {
         Box::pin(file.fs().sync(&file.node, !flags.contains(OFlags::SYNC))).await?;
+    }
+    if !is_mapped {
+        entry.pages.size.note_reached(asked.offset + u64::from(size));
     }
     Ok(Reply::of(&SizeOut { size, unused: 0 }))
 }
@@ -139,6 +147,7 @@ pub async fn allocate(tree: &Tree, call: &Call) -> Outcome {
     let punched = file.fs().punch(&file.node, range, size_min).await;
     file.entry.pages.distrust();
     punched?;
+    file.entry.pages.size.note_reached(size_min);
     Ok(Reply::default())
 }
 

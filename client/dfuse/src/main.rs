@@ -50,6 +50,7 @@ mod relay;
 mod remount;
 mod run;
 mod session;
+mod sizes;
 mod space;
 mod tree;
 mod trust;

@@ -5,25 +5,29 @@
 //! * Pages are current while the library reports the data version under which they were last dropped.
 //! * Pages have no time-out, but a cached read first asks for expired attributes (`AUTO_INVAL_DATA`). So while pages may be stale,
 //!   attributes are valid for no time, and the pages are dropped before that request is answered.
-//! * An invalidation makes the kernel ignore the answer to a `GETATTR` under way. So none is sent while it has a new size to learn.
+//! * An invalidation makes the kernel ignore the answer to a `GETATTR` under way. So a larger size is told by a notification too.
+//!   No notification can tell a smaller size, so no invalidation is sent while the kernel has one to learn.
 //! * Only `OPEN`, `GETATTR` and a direct `WRITE` wait for the kernel to drop pages. During `SETATTR` it holds back the writes that this waits for.
 
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::{Cell, OnceCell},
+    rc::Rc,
+};
 
 use daos::fs::mount::Seen;
-use daos_xstream::Time;
+use daos_xstream::{Time, sync::Semaphore};
 use rustix::fs::OFlags;
 
 use crate::{
     answers,
+    errors::Refused,
+    files::OpenFile,
     fuse::abi::{AttrOut, FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, FOPEN_PARALLEL_DIRECT_WRITES, feature},
     handover::image::PagesImage,
     nodes::Entry,
+    sizes::KernelSize,
     tree::Tree,
 };
-
-/// How long after a change of size the kernel may not have taken it: of concurrent answers it takes only one.
-const SIZE_SETTLES: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Cached {
@@ -44,8 +48,9 @@ pub struct Pages {
     mappers: Cell<u32>,
     /// The kernel has read pages since the file was last closed by all.
     was_filled: Cell<bool>,
-    /// The size that the kernel was told last, and since when.
-    size: Cell<(u64, Time)>,
+    pub size: KernelSize,
+    /// Serialises [`refresh`], so that an older last byte never lands after a newer invalidation.
+    refreshing: OnceCell<Rc<Semaphore>>,
     /// The nanoseconds that were last added to the time of modification.
     shift: Cell<u16>,
 }
@@ -53,10 +58,6 @@ pub struct Pages {
 impl Pages {
     pub fn may_be_read_stale(&self, seen: &Seen) -> bool {
         self.readers.get() > 0 && !self.are_current(seen)
-    }
-
-    pub fn note_size(&self, size: u64, now: Time) {
-        self.size.update(|told| if told.0 == size { told } else { (size, now) });
     }
 
     pub fn distrust(&self) {
@@ -84,19 +85,22 @@ impl Pages {
             readers: self.readers.get(),
             mappers: self.mappers.get(),
             was_filled: self.was_filled.get(),
-            size: self.size.get().0,
+            size: self.size.newest(),
             shift: self.shift.get(),
         }
     }
 
     /// The data versions of another process mean nothing here.
     pub fn restore(image: &PagesImage, now: Time) -> Self {
+        let size = KernelSize::default();
+        size.note_told(image.size, now);
         Self {
             cached: Cell::new(if image.was_open { Cached::Unknown } else { Cached::Nothing }),
             readers: Cell::new(image.readers),
             mappers: Cell::new(image.mappers),
             was_filled: Cell::new(image.was_filled),
-            size: Cell::new((image.size, now)),
+            size,
+            refreshing: OnceCell::new(),
             shift: Cell::new(image.shift),
         }
     }
@@ -134,21 +138,57 @@ pub async fn open(tree: &Tree, entry: &Entry, seen: &Seen, flags: OFlags) -> u32
     keep | if is_direct { FOPEN_DIRECT_IO | FOPEN_PARALLEL_DIRECT_WRITES } else { 0 }
 }
 
-/// The attributes for a cached read that follows. It will find no stale page.
-pub async fn attributes_for_read(tree: &Tree, entry: &Entry, seen: &Seen) -> AttrOut {
+/// The attributes for a cached read through the description `handle`. That read will find no stale page.
+///
+/// `size_max` is [`KernelSize::max`] from before `seen` was asked for. A larger size that was told since is no sign of a truncation.
+pub async fn attributes_for_read(
+    tree: &Tree,
+    entry: &Entry,
+    handle: u64,
+    seen: &Seen,
+    size_max: u64,
+) -> Result<AttrOut, Refused> {
     let pages = &entry.pages;
-    if !pages.may_be_read_stale(seen) {
-        return answers::attributes(tree, entry, seen);
-    }
-    let (size, told_at) = pages.size.get();
-    if size == seen.inode.size && tree.now() >= told_at + SIZE_SETTLES {
-        tree.invalidator.drop_pages(entry.number).await;
-        pages.begin(seen);
-        return answers::attributes(tree, entry, seen);
+    if !pages.may_be_read_stale(seen) || Box::pin(refresh(tree, entry, handle, seen, size_max)).await? {
+        return Ok(answers::attributes(tree, entry, seen));
     }
     // The kernel drops the pages itself when the time changes. No program sees this time: it is valid for this read only.
     let mut answer = answers::attributes(tree, entry, seen);
     pages.shift.update(|shift| shift.wrapping_add(1).max(1));
     answer.attr.mtimensec = (answer.attr.mtimensec + u32::from(pages.shift.get())) % 1_000_000_000;
-    answer
+    Ok(answer)
+}
+
+/// Drops the kernel's pages, and raises its size to that of `seen`. Returns `false` if only an answer can tell it the size.
+async fn refresh(
+    tree: &Tree,
+    entry: &Entry,
+    handle: u64,
+    seen: &Seen,
+    size_max: u64,
+) -> Result<bool, Refused> {
+    let (pages, size) = (&entry.pages, seen.inode.size);
+    let _alone = pages.refreshing.get_or_init(|| Semaphore::new(1)).acquire().await;
+    if !pages.may_be_read_stale(seen) {
+        return Ok(true);
+    }
+    // Once the kernel has the size, a mapping may have changed the last byte. Storing that byte would undo the change.
+    let may_store = || pages.mappers.get() == 0 || size > pages.size.max(tree.now());
+    let may_lack_size = size > pages.size.min();
+    let has_shrunk = size < size_max.min(pages.size.max(tree.now()));
+    let is_settled = size == pages.size.newest() && pages.size.is_settled(tree.now());
+    if has_shrunk || may_lack_size && !may_store() && !is_settled {
+        return Ok(false);
+    }
+    // Pages go first: under a larger size, the old last page would show zeros behind the old end.
+    tree.invalidator.drop_pages(entry.number).await;
+    if may_lack_size && may_store() {
+        let file = OpenFile::get(tree, handle)?;
+        let last = file.fs().read(&file.node, size - 1, 1).await?;
+        let Some(&byte) = last.first().filter(|_| may_store()) else { return Ok(false) };
+        tree.invalidator.store_byte(entry.number, size - 1, byte).await;
+        pages.size.note_reached(size);
+    }
+    pages.begin(seen);
+    Ok(true)
 }

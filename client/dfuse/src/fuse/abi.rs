@@ -102,6 +102,7 @@ pub const FSYNC_FDATASYNC: u32 = 1 << 0;
 pub const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;
 
 pub const NOTIFY_INVAL_INODE: i32 = 2;
+pub const NOTIFY_STORE: i32 = 4;
 
 /// Declares structures without padding, and checks the size of each.
 macro_rules! messages {
@@ -161,4 +162,5 @@ messages! {
         unused: [u32; 7],
     }
     InvalInode, 24 { node: u64, offset: i64, len: i64 }
+    StoreOut, 24 { node: u64, offset: u64, size: u32, unused: u32 }
 }

@@ -1,4 +1,4 @@
-//! Makes the kernel drop what it has cached of a file.
+//! Makes the kernel drop what it has cached of a file, or raise the size that it has cached.
 //!
 //! The kernel waits for locked pages meanwhile, and those wait for answers of the mount. So a thread of its own sends these messages.
 //! Attributes have another thread: a write waits for them while it holds the lock of a page.
@@ -10,7 +10,7 @@ use std::{
     future::poll_fn,
     io,
     ops::Range,
-    os::fd::AsFd,
+    os::fd::{AsFd, BorrowedFd},
     process,
     sync::{
         Arc, Mutex,
@@ -26,11 +26,11 @@ use zerocopy::IntoBytes;
 
 use super::{
     Device,
-    abi::{InvalInode, NOTIFY_INVAL_INODE},
+    abi::{InvalInode, NOTIFY_INVAL_INODE, NOTIFY_STORE, StoreOut},
     device::send,
 };
 
-/// Locked while the kernel drops pages.
+/// Locked while the kernel may wait for a page.
 static DROPPING_PAGES: Mutex<()> = Mutex::new(());
 
 /// Exits when no thread waits for a page. Another thread must answer the kernel meanwhile.
@@ -52,8 +52,25 @@ struct Queue {
     unfinished: Arc<AtomicUsize>,
 }
 
+enum Message {
+    Drop(InvalInode),
+    Store(StoreOut, u8),
+}
+
+impl Message {
+    fn send(&self, device: BorrowedFd<'_>) {
+        let locks_pages = !matches!(self, Self::Drop(InvalInode { offset: ..0, .. }));
+        let _dropping = locks_pages.then(|| DROPPING_PAGES.lock());
+        // An error means that the kernel has forgotten the node or the mount, and its cache with it.
+        let _ = match self {
+            Self::Drop(range) => send(device, 0, NOTIFY_INVAL_INODE, range.as_bytes()),
+            Self::Store(place, byte) => send(device, 0, NOTIFY_STORE, &[place.as_bytes(), &[*byte]].concat()),
+        };
+    }
+}
+
 struct Job {
-    message: InvalInode,
+    message: Message,
     is_done: AtomicBool,
     waker: AtomicWaker,
 }
@@ -70,19 +87,23 @@ impl Invalidator {
 
     /// Returns when the kernel has dropped the attributes of a node.
     pub async fn drop_attributes(&self, node: u64) {
-        self.attributes.run(InvalInode { node, offset: -1, len: 0 }).await;
+        self.attributes.run(Message::Drop(InvalInode { node, offset: -1, len: 0 })).await;
     }
 
     /// Returns when the kernel has dropped the attributes and pages of a file.
     pub async fn drop_pages(&self, node: u64) {
-        self.pages.run(InvalInode { node, offset: 0, len: 0 }).await;
+        self.pages.run(Message::Drop(InvalInode { node, offset: 0, len: 0 })).await;
     }
 
     /// The same for the pages that have some of these bytes. Dirty ones are written back first.
     pub async fn drop_range(&self, node: u64, bytes: Range<u64>) {
-        self.pages
-            .run(InvalInode { node, offset: bytes.start as i64, len: (bytes.end - bytes.start) as i64 })
-            .await;
+        let (offset, len) = (bytes.start as i64, (bytes.end - bytes.start) as i64);
+        self.pages.run(Message::Drop(InvalInode { node, offset, len })).await;
+    }
+
+    /// Puts one byte into the page cache. If the kernel's size of the file ends before that byte, the kernel raises it.
+    pub async fn store_byte(&self, node: u64, offset: u64, byte: u8) {
+        self.pages.run(Message::Store(StoreOut { node, offset, size: 1, unused: 0 }, byte)).await;
     }
 }
 
@@ -93,10 +114,7 @@ impl Queue {
         let queue = Self { jobs: sender, unfinished: unfinished.clone() };
         thread::Builder::new().name("invalidation".to_owned()).spawn(move || {
             for job in jobs {
-                let dropping = (job.message.offset >= 0).then(|| DROPPING_PAGES.lock());
-                // An error means that the kernel has forgotten the node or the mount, and its cache with it.
-                let _ = send(device.as_fd(), 0, NOTIFY_INVAL_INODE, job.message.as_bytes());
-                drop(dropping);
+                job.message.send(device.as_fd());
                 unfinished.fetch_sub(1, Ordering::Release);
                 job.is_done.store(true, Ordering::Release);
                 job.waker.wake();
@@ -105,7 +123,7 @@ impl Queue {
         Ok(queue)
     }
 
-    async fn run(&self, message: InvalInode) {
+    async fn run(&self, message: Message) {
         let job = Arc::new(Job { message, is_done: AtomicBool::new(false), waker: AtomicWaker::new() });
         self.unfinished.fetch_add(1, Ordering::Relaxed);
         self.jobs.send(job.clone()).expect("the thread lives as long as the sender");

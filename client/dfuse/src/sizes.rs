@@ -1,0 +1,71 @@
+//! What the mount knows of the size that the kernel has cached for a file.
+//!
+//! The mount cannot ask for that size. The kernel takes it from answers with attributes, and raises it after a write. But it silently
+//! discards an answer if another answer, a write or a notification has reached the inode since the request was made.
+
+use std::{cell::Cell, time::Duration};
+
+use daos_xstream::Time;
+
+/// How long the kernel may keep discarding the answers that tell a new size.
+const SETTLES: Duration = Duration::from_millis(200);
+
+/// The size that the kernel has for one inode.
+#[derive(Default)]
+pub struct KernelSize {
+    /// The kernel's size if it has discarded nothing.
+    newest: Cell<u64>,
+    min: Cell<u64>,
+    max: Cell<u64>,
+    /// Until when an answer with the newest size may have been discarded.
+    settles_at: Cell<Time>,
+    /// Until when the kernel may have kept its size from before a truncation.
+    shrinks_until: Cell<Time>,
+}
+
+impl KernelSize {
+    pub fn newest(&self) -> u64 {
+        self.newest.get()
+    }
+
+    /// The kernel's size is at least this.
+    pub fn min(&self) -> u64 {
+        self.min.get()
+    }
+
+    /// The kernel's size is at most this.
+    pub fn max(&self, now: Time) -> u64 {
+        if now < self.shrinks_until.get() { self.max.get() } else { self.newest() }
+    }
+
+    pub fn is_settled(&self, now: Time) -> bool {
+        now >= self.settles_at.get()
+    }
+
+    /// An answer tells a size. The kernel may discard it.
+    pub fn note_told(&self, size: u64, now: Time) {
+        self.max.set(self.max(now).max(size));
+        if size != self.newest() {
+            self.settles_at.set(now + SETTLES);
+        }
+        if size < self.newest() {
+            self.shrinks_until.set(now + SETTLES);
+        }
+        self.newest.set(size);
+        self.min.update(|min| min.min(size));
+    }
+
+    /// The kernel raises its size to `end` if it is less: after a write, an allocation or a stored byte.
+    pub fn note_reached(&self, end: u64) {
+        for size in [&self.newest, &self.min, &self.max] {
+            size.update(|size| size.max(end));
+        }
+    }
+
+    /// The kernel takes this size in any case, as it does after its own truncation.
+    pub fn note_set(&self, size: u64) {
+        for known in [&self.newest, &self.min, &self.max] {
+            known.set(size);
+        }
+    }
+}
