@@ -1,5 +1,6 @@
 """A mount's kernel caches pages and sizes. They must not hide or destroy what another mount has written."""
 
+import errno
 import fcntl
 import os
 import sqlite3
@@ -8,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import pytest
+from test_mount_handles import content, handle_of
 
 both_kernels = pytest.mark.parametrize("old_kernel", [False, True], ids=["new kernel", "old kernel"])
 
@@ -71,6 +73,29 @@ def test_a_read_sees_a_write_that_has_grown_the_file(home, old_kernel):
     with open(written, "r+b", buffering=0) as writer, open(read, "rb", buffering=0) as reader:
         with repeated(read.stat, *[lambda: os.pread(reader.fileno(), 8, 0)] * 2):
             for count in range(400):
-                content = b"%08d" % count * (9 + 2 * count)
-                os.pwrite(writer.fileno(), content, 0)
-                assert os.pread(reader.fileno(), 1 << 16, 0) == content
+                data = b"%08d" % count * (9 + 2 * count)
+                os.pwrite(writer.fileno(), data, 0)
+                assert os.pread(reader.fileno(), 1 << 16, 0) == data
+
+
+@pytest.fixture
+def hidden_dfuse(tmp_path):
+    """A `dfuse` in a PID namespace of its own, from which it cannot see the test."""
+    program = tmp_path / "hidden-dfuse"
+    program.write_text('#!/bin/sh\nexec unshare --pid --fork --kill-child dfuse "$@"\n')
+    program.chmod(0o755)
+    return program
+
+
+def test_a_handle_of_an_unseen_caller_never_opens_another_file(home, hidden_dfuse):
+    """The mount took such a caller for one with a path, and gave it the file that had taken the name."""
+    root, other = home.mount(program=hidden_dfuse), home.mount()
+    home.output(other, "echo first >moved; echo first >replaced")
+    handles = [handle_of(root / name) for name in ("moved", "replaced")]
+    home.output(other, "mv moved away; echo second >moved; echo second >new; mv new replaced")
+    for handle in handles * 2:
+        with pytest.raises(OSError) as refused:
+            content(root, handle)
+        assert refused.value.errno == errno.ESTALE
+    assert home.output(root, "cat moved replaced away").split() == ["second", "second", "first"]
+    assert content(root, handles[0]) == "first\n"

@@ -10,11 +10,11 @@ use daos_xstream::{Class, Clock, Env, spawn_joined, timeout};
 
 use crate::{
     answers::{self, Outcome, Reply},
-    callers,
+    callers::{self, Naming},
     calls::Call,
     errors::{EACCES, EINVAL, EIO, EPERM, ESTALE, Refused, stale_if_gone},
     exports, flags,
-    fuse::abi::{Attr, GETATTR_FH, GetattrIn, SetattrIn, valid},
+    fuse::abi::{Attr, GETATTR_FH, GetattrIn, SetattrIn, opcode, valid},
     nodes::{Access, Entry, ROOT, SNAPSHOTS},
     pages, past, privileges, quotas,
     tree::Tree,
@@ -78,7 +78,8 @@ pub async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
 /// Runs `work` on a node. If another mount has replaced the file since the kernel looked it up, runs it on the file that has the name
 /// now. The kernel would follow the path again only once, and a name that is replaced all the time must never seem absent.
 ///
-/// The NFS server and `open_by_handle_at` name a file by its handle, and must never get another one.
+/// The NFS server and `open_by_handle_at` name a file by its handle, and must never get another one. A caller that the mount
+/// cannot see may be one of them, so it gets `ESTALE`, and the kernel follows its path again if it has one.
 pub async fn on_file_or_successor<T>(
     tree: &Tree,
     call: &Call,
@@ -86,15 +87,21 @@ pub async fn on_file_or_successor<T>(
     work: impl AsyncFn() -> Result<T, FsError>,
 ) -> Result<T, Refused> {
     const ATTEMPTS: usize = 16;
-    let uses_handle = || Box::pin(callers::uses_handle(tree.env.clock(), call.header().pid));
+    let naming = || Box::pin(callers::naming(tree.env.clock(), call.header().pid));
+    let may_use_descriptor = call.header().opcode != opcode::OPEN && entry.opens.get() > 0;
     for _ in 0..ATTEMPTS {
-        if entry.is_stand_in() && uses_handle().await {
-            break;
+        if entry.is_stand_in() {
+            match naming().await {
+                Naming::Path => {}
+                Naming::Unknown if may_use_descriptor => {}
+                Naming::Handle | Naming::Unknown => break,
+            }
         }
         match work().await {
-            Err(FsError::NotFound(_)) => match uses_handle().await {
-                true => Box::pin(exports::follow_move(tree, entry.number)).await?,
-                false => Box::pin(take_successor(tree, entry)).await?,
+            Err(FsError::NotFound(_)) => match naming().await {
+                Naming::Path => Box::pin(take_successor(tree, entry)).await?,
+                Naming::Handle => Box::pin(exports::follow_move(tree, entry.number)).await?,
+                Naming::Unknown => break,
             },
             done => return Ok(done?),
         }

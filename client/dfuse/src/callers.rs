@@ -1,6 +1,6 @@
 //! The identity of a request's caller, and whether the caller is being killed. The kernel's `INTERRUPT` does not tell which signal has come.
 
-use std::{fs, time::Duration};
+use std::{fs, process, sync::LazyLock, time::Duration};
 
 use daos::ClientClock;
 use daos_xstream::Clock;
@@ -10,41 +10,66 @@ use signal_hook::consts::{SIGCHLD, SIGCONT, SIGKILL, SIGSTOP, SIGTSTP, SIGTTIN, 
 /// Signals whose default action leaves the process alive.
 const HARMLESS: [i32; 8] = [SIGCHLD, SIGCONT, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH];
 
+/// How long a caller may take to fall asleep after it has sent its request.
+const SLEEP_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How a caller has named the file of its request. The request itself does not say so.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Naming {
+    Path,
+    Handle,
+    /// The caller is outside the mount's PID namespace, or the mount may not inspect it.
+    Unknown,
+}
+
+/// A file of a thread in `/proc`. It is empty if this process cannot see the thread.
+fn read(thread: u32, file: &str) -> String {
+    // A `/proc` of another PID namespace has other threads under the numbers in requests.
+    static IS_OWN_PROC: LazyLock<bool> = LazyLock::new(|| {
+        fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == process::id().to_string().as_str())
+    });
+    let bytes = (thread != 0 && *IS_OWN_PROC).then(|| fs::read(format!("/proc/{thread}/{file}")).ok());
+    String::from_utf8_lossy(&bytes.flatten().unwrap_or_default()).into_owned()
+}
+
 /// `false` also for a thread that this process cannot see, such as one outside its PID namespace.
 pub fn is_killed(thread: u32) -> bool {
-    let read = |file: &str| {
-        String::from_utf8_lossy(&fs::read(format!("/proc/{thread}/{file}")).unwrap_or_default()).into_owned()
-    };
-    has_fatal_signal(&read("status")) || exits_by_signal(&read("stat"))
+    has_fatal_signal(&read(thread, "status")) || exits_by_signal(&read(thread, "stat"))
 }
 
 /// Whether it is a thread of the kernel's NFS server.
 pub fn is_nfs_server(thread: u32) -> bool {
-    fs::read(format!("/proc/{thread}/comm")).is_ok_and(|name| name == b"nfsd\n")
+    read(thread, "comm") == "nfsd\n"
 }
 
-/// Whether it has named the file of its request by a handle, and not by a path. The request itself does not say so.
-///
-/// `false` also if this process may not inspect the thread.
-pub async fn uses_handle(clock: &ClientClock, thread: u32) -> bool {
-    const LOOKS_MAX: u32 = 1000;
+pub async fn naming(clock: &ClientClock, thread: u32) -> Naming {
     if is_nfs_server(thread) {
-        return true;
+        return Naming::Handle;
     }
-    let read = |file: &str| {
-        String::from_utf8_lossy(&fs::read(format!("/proc/{thread}/{file}")).unwrap_or_default()).into_owned()
-    };
-    if mask(&read("status"), "CapEff:") >> CAP_DAC_READ_SEARCH & 1 == 0 {
-        return false;
+    let status = read(thread, "status");
+    if !status.is_empty() && mask(&status, "CapEff:") >> CAP_DAC_READ_SEARCH & 1 == 0 {
+        return Naming::Path;
     }
-    for _ in 0..LOOKS_MAX {
-        match read("syscall").split_whitespace().next() {
-            // It has sent its request, and is about to sleep. Only then does the kernel show its system call.
-            Some("running") => clock.sleep_until(clock.now() + Duration::from_millis(1)).await,
-            number => return number.and_then(|number| number.parse().ok()) == Some(__NR_open_by_handle_at),
-        }
+    match system_call(clock, thread).await {
+        Some((number, _)) if number == __NR_open_by_handle_at => Naming::Handle,
+        Some(_) => Naming::Path,
+        None => Naming::Unknown,
     }
-    false
+}
+
+/// The number and the arguments of the system call in which a thread waits. `None` if this process may not inspect the thread.
+async fn system_call(clock: &ClientClock, thread: u32) -> Option<(u32, Vec<u64>)> {
+    let (deadline, mut pause) = (clock.now() + SLEEP_PATIENCE, Duration::from_micros(20));
+    let mut line = read(thread, "syscall");
+    // The kernel shows the system call only while the thread sleeps.
+    while line.starts_with("running") && clock.now() < deadline {
+        clock.sleep_until(clock.now() + pause).await;
+        (line, pause) = (read(thread, "syscall"), (pause * 2).min(Duration::from_millis(1)));
+    }
+    let mut words = line.split_whitespace();
+    let number = words.next()?.parse().ok()?;
+    let argument = |word: &str| u64::from_str_radix(word.strip_prefix("0x")?, 16).ok();
+    Some((number, words.map_while(argument).collect()))
 }
 
 /// Whether it has this supplementary group.
@@ -54,8 +79,7 @@ pub fn is_in_group(thread: u32, gid: u32) -> bool {
 
 /// Its supplementary groups.
 pub fn groups(thread: u32) -> Vec<u32> {
-    let status = fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
+    let status = read(thread, "status");
     let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
     groups.split_whitespace().filter_map(|group| group.parse().ok()).collect()
 }
@@ -97,6 +121,6 @@ mod tests {
             |pending: i32, caught: u64| format!("ShdPnd:\t{:016x}\nSigCgt:\t{caught:016x}\n", bit(pending));
         assert!(has_fatal_signal(&status(SIGKILL, 0)) && has_fatal_signal(&status(SIGQUIT, bit(SIGINT))));
         assert!(!has_fatal_signal(&status(SIGINT, bit(SIGINT))) && !has_fatal_signal(&status(SIGTSTP, 0)));
-        assert!(!is_killed(std::process::id()) && !is_killed(0));
+        assert!(!is_killed(process::id()) && !is_killed(0));
     }
 }

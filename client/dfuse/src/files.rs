@@ -11,7 +11,7 @@ use crate::{
     answers::{Opened, Outcome, Reply},
     arguments::AccessTimes,
     attributes::on_file_or_successor,
-    callers,
+    callers::{self, Naming},
     calls::Call,
     errors::{EIO, ENOENT, EPERM, EROFS, ESTALE, Refused},
     flags,
@@ -97,7 +97,9 @@ fn writes(flags: OFlags) -> bool {
 pub async fn open(tree: &Tree, call: &Call) -> Outcome {
     match open_once(tree, call).await {
         // A handle has no path that could be absent.
-        Err(ESTALE) if Box::pin(callers::uses_handle(tree.env.clock(), call.header().pid)).await => {
+        Err(ESTALE)
+            if Box::pin(callers::naming(tree.env.clock(), call.header().pid)).await != Naming::Path =>
+        {
             Err(ESTALE)
         }
         opened => tree.retries.judge(call.header().pid, opened),
