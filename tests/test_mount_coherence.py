@@ -99,3 +99,54 @@ def test_a_handle_of_an_unseen_caller_never_opens_another_file(home, hidden_dfus
         assert refused.value.errno == errno.ESTALE
     assert home.output(root, "cat moved replaced away").split() == ["second", "second", "first"]
     assert content(root, handles[0]) == "first\n"
+
+
+def append_by_flag(file, record):
+    os.pwritev(file.fileno(), [record], 0, os.RWF_APPEND)
+
+
+def append_by_fcntl(file, record):
+    fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
+    file.write(record)
+
+
+@both_kernels
+@pytest.mark.parametrize("append", [append_by_flag, append_by_fcntl])
+def test_appends_without_the_flag_of_open_keep_all_records(home, old_kernel, append):
+    """For RWF_APPEND the kernel sends a plain write at its cached size, which overwrote the other mount's records."""
+    paths = [home.mount(old_kernel=old_kernel) / "log" for _ in range(2)]
+    records = [b"%07d\n" % number for number in range(200)]
+    with open(paths[0], "wb", buffering=0) as one, open(paths[1], "r+b", buffering=0) as two:
+        for file, record in zip([one, two] * 10, records):
+            append(file, record)
+        assert paths[0].read_bytes() == b"".join(records[:20])
+        with repeated(*(path.stat for path in paths)), ThreadPoolExecutor() as threads:
+            list(threads.map(lambda file, own: [append(file, record) for record in own], [one, two], [records[20::2], records[21::2]]))
+        assert sorted(paths[0].read_bytes().splitlines(keepends=True)) == records
+        one.truncate(0)
+        append(two, b"first")
+    assert paths[0].read_bytes() == b"first"
+
+
+@pytest.mark.parametrize("is_seen", [True, False], ids=["seen caller", "unseen caller"])
+def test_a_plain_write_at_the_cached_size_stays_in_place(home, hidden_dfuse, is_seen):
+    root, other = home.mount(program="dfuse" if is_seen else hidden_dfuse), home.mount()
+    with open(root / "file", "wb", buffering=0) as file:
+        file.write(b"aa")
+        home.output(other, "printf bbbbbb >>file")
+        file.write(b"cc")
+        os.pwritev(file.fileno(), [b"dd"], 4, os.RWF_DSYNC)
+    assert (other / "file").read_bytes() == b"aaccddbb"
+
+
+def test_a_write_that_declines_to_append_stays_in_place(home):
+    """The request has the flags of the description, so the mount appended a write with RWF_NOAPPEND."""
+    path, no_append = home.mount() / "file", 0x20
+    with open(path, "ab", buffering=0) as file:
+        file.write(b"aaaa")
+        try:
+            os.pwritev(file.fileno(), [b"b"], 1, no_append)
+        except OSError as error:
+            assert error.errno == errno.EOPNOTSUPP
+            pytest.skip("RWF_NOAPPEND needs Linux 6.9")
+    assert path.read_bytes() == b"abaa"

@@ -4,7 +4,7 @@ use std::{fs, process, sync::LazyLock, time::Duration};
 
 use daos::ClientClock;
 use daos_xstream::Clock;
-use linux_raw_sys::general::{__NR_open_by_handle_at, CAP_DAC_READ_SEARCH};
+use linux_raw_sys::general::{__NR_open_by_handle_at, __NR_pwritev2, CAP_DAC_READ_SEARCH};
 use signal_hook::consts::{SIGCHLD, SIGCONT, SIGKILL, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH};
 
 /// Signals whose default action leaves the process alive.
@@ -55,6 +55,19 @@ pub async fn naming(clock: &ClientClock, thread: u32) -> Naming {
         Some(_) => Naming::Path,
         None => Naming::Unknown,
     }
+}
+
+/// The `RWF_*` flags of the `pwritev2` in which a thread waits, if that call writes to the inode `ino`.
+pub async fn write_flags(clock: &ClientClock, thread: u32, ino: u64) -> Option<u32> {
+    let (number, arguments) = system_call(clock, thread).await?;
+    let &[descriptor, _, _, _, _, flags, ..] = &arguments[..] else { return None };
+    if number != __NR_pwritev2 || flags as u32 == 0 {
+        return None;
+    }
+    // The request may be an asynchronous write, whose thread has gone on to another file.
+    let description = read(thread, &format!("fdinfo/{}", descriptor as u32));
+    let written: u64 = description.lines().find_map(|line| line.strip_prefix("ino:"))?.trim().parse().ok()?;
+    (written == ino).then_some(flags as u32)
 }
 
 /// The number and the arguments of the system call in which a thread waits. `None` if this process may not inspect the thread.

@@ -7,6 +7,7 @@ use rustix::fs::{FallocateFlags, OFlags};
 
 use crate::{
     answers::{Data, Outcome, Reply},
+    appends,
     calls::Call,
     errors::{EINVAL, EIO, ENOSPC, ENXIO, EOPNOTSUPP, EPERM, ESTALE},
     files::OpenFile,
@@ -52,11 +53,11 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
     let (entry, flags) = (&file.entry, OFlags::from_bits_retain(asked.open_flags));
     // A page of a mapping has its place already, and nobody would hear of a refusal.
     let is_mapped = asked.transfer_flags & WRITE_CACHE != 0;
-    let appends = flags.contains(OFlags::APPEND) && !is_mapped;
-    if !is_mapped && (flags::is_immutable(entry) || flags::is_append_only(entry) && !appends) {
+    let has_append_flag = flags.contains(OFlags::APPEND) && !is_mapped;
+    if !is_mapped && (flags::is_immutable(entry) || flags::is_append_only(entry) && !has_append_flag) {
         return Err(EPERM);
     }
-    if appends {
+    if has_append_flag {
         quotas::check_append(tree, entry, asked.size.into()).await?;
     } else if !is_mapped {
         quotas::check_growth(tree, entry, bytes_of(&asked).end).await?;
@@ -66,6 +67,14 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
         true => Some(tree.transfers.begin(entry.number, Route::Direct, bytes_of(&asked)).await),
         false => None,
     };
+    let appends = !is_mapped && appends::is_append(tree, call, &file, &asked).await?;
+    let extends = entry.pages.size.may_be(asked.offset) || bytes_of(&asked).end > entry.pages.size.newest();
+    match (appends, has_append_flag) {
+        (true, false) => Box::pin(quotas::check_append(tree, entry, asked.size.into())).await?,
+        (false, true) if flags::is_append_only(entry) => return Err(EPERM),
+        (false, true) => Box::pin(quotas::check_growth(tree, entry, bytes_of(&asked).end)).await?,
+        _ => {}
+    }
     let written = match appends {
         false if is_mapped => Box::pin(write_back(tree, &file, &asked, data)).await,
         true => file.fs().append(&file.node, data).await,
@@ -81,7 +90,11 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
         Box::pin(file.fs().sync(&file.node, !flags.contains(OFlags::SYNC))).await?;
     }
     if !is_mapped {
-        entry.pages.size.note_reached(asked.offset + u64::from(size));
+        let end = asked.offset + u64::from(size);
+        entry.pages.size.note_reached(end);
+        if extends {
+            entry.pages.size.note_extended(end);
+        }
     }
     Ok(Reply::of(&SizeOut { size, unused: 0 }))
 }

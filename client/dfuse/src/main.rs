@@ -15,6 +15,7 @@
 mod access_times;
 mod addresses;
 mod answers;
+mod appends;
 mod arguments;
 mod attributes;
 mod background;

@@ -15,6 +15,10 @@ const SETTLES: Duration = Duration::from_millis(200);
 pub struct KernelSize {
     /// The kernel's size if it has discarded nothing.
     newest: Cell<u64>,
+    /// The sizes before the newest, the later ones first. The kernel has one of them if it has discarded the answers since.
+    earlier: Cell<[Option<u64>; 3]>,
+    /// The end of the last write that began at the kernel's size. The kernel may discard any number of answers during such a write.
+    extended_to: Cell<Option<u64>>,
     min: Cell<u64>,
     max: Cell<u64>,
     /// Until when an answer with the newest size may have been discarded.
@@ -38,6 +42,18 @@ impl KernelSize {
         if now < self.shrinks_until.get() { self.max.get() } else { self.newest() }
     }
 
+    pub fn may_be(&self, size: u64) -> bool {
+        size == self.newest()
+            || self.earlier.get().contains(&Some(size))
+            || self.extended_to.get() == Some(size)
+    }
+
+    /// Stops taking an earlier size for one that the kernel may have.
+    pub fn rule_out(&self, size: u64) {
+        self.earlier.update(|earlier| earlier.map(|one| one.filter(|one| *one != size)));
+        self.extended_to.update(|end| end.filter(|end| *end != size));
+    }
+
     pub fn is_settled(&self, now: Time) -> bool {
         now >= self.settles_at.get()
     }
@@ -47,6 +63,7 @@ impl KernelSize {
         self.max.set(self.max(now).max(size));
         if size != self.newest() {
             self.settles_at.set(now + SETTLES);
+            self.earlier.update(|[first, second, _]| [Some(self.newest()), first, second]);
         }
         if size < self.newest() {
             self.shrinks_until.set(now + SETTLES);
@@ -60,6 +77,12 @@ impl KernelSize {
         for size in [&self.newest, &self.min, &self.max] {
             size.update(|size| size.max(end));
         }
+        self.earlier.update(|earlier| earlier.map(|one| one.map(|one| one.max(end))));
+    }
+
+    /// A write that began at the kernel's size, or beyond it, has reached `end`.
+    pub fn note_extended(&self, end: u64) {
+        self.extended_to.set(Some(end));
     }
 
     /// The kernel takes this size in any case, as it does after its own truncation.
@@ -67,5 +90,7 @@ impl KernelSize {
         for known in [&self.newest, &self.min, &self.max] {
             known.set(size);
         }
+        self.earlier.take();
+        self.extended_to.take();
     }
 }

@@ -40,6 +40,7 @@ use crate::{
 
 mod attributes;
 mod credit;
+mod exclusive;
 mod gathered;
 mod handover;
 mod locks;
