@@ -2,7 +2,9 @@
 
 import errno
 import fcntl
+import mmap
 import os
+import random
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -150,3 +152,71 @@ def test_a_write_that_declines_to_append_stays_in_place(home):
             assert error.errno == errno.EOPNOTSUPP
             pytest.skip("RWF_NOAPPEND needs Linux 6.9")
     assert path.read_bytes() == b"abaa"
+
+
+@contextmanager
+def mapped(path):
+    with open(path, "r+b", buffering=0) as file, mmap.mmap(file.fileno(), 0) as memory:
+        yield file, memory
+
+
+@both_kernels
+@pytest.mark.parametrize("before", [b"\0", b"-"], ids=["zeros", "data"])
+@pytest.mark.parametrize("second_maps", [True, False], ids=["mapping", "pwrite"])
+def test_a_mapping_keeps_the_other_mounts_half_of_a_page(home, old_kernel, before, second_maps):
+    """The write-back stored the whole page at the border, with old bytes in place of the other mount's."""
+    one, two, reader = (home.mount(old_kernel=old_kernel) / "file" for _ in range(3))
+    half = 100_000
+    one.write_bytes(before * 2 * half)
+    # Pages may be cached before the file is opened for writing.
+    one.read_bytes()
+    with mapped(one) as (_, first), mapped(two) as (file, second):
+        # Most bytes of a number stay as they were, so these are thousands of short changes.
+        for left, right in (b"a" + before * 7, b"b" + before * 7), (b"c" * 8, b"d" * 8), (before * 8, before * 8):
+            first[:half] = left * (half // 8)
+            if second_maps:
+                second[half:] = right * (half // 8)
+            else:
+                os.pwrite(file.fileno(), right * (half // 8), half)
+            with ThreadPoolExecutor() as threads:
+                list(threads.map(mmap.mmap.flush, [first, second]))
+            assert reader.read_bytes() == left * (half // 8) + right * (half // 8)
+
+
+def test_mappings_of_two_mounts_fill_alternate_bytes(home):
+    one, two = (home.mount() / "file" for _ in range(2))
+    one.write_bytes(bytes(20_000))
+    with mapped(one) as (_, first), mapped(two) as (_, second):
+        first[::2], second[1::2] = b"a" * 10_000, b"b" * 10_000
+        first.flush()
+        second.flush()
+    assert one.read_bytes() == b"ab" * 10_000
+
+
+@both_kernels
+def test_a_mapping_stores_bytes_that_its_page_had_before(home, old_kernel):
+    """A write-back leaves out unchanged bytes, so the mount must know of every other change of a page. Two values repeat often."""
+    path, size, choices = home.mount(old_kernel=old_kernel) / "file", 3 * mmap.PAGESIZE, random.Random(1)
+    reader, model = home.mount() / "file", bytearray(b"x" * size)
+    path.write_bytes(model)
+    with mapped(path) as (file, memory):
+        for _ in range(150):
+            start, end = sorted(choices.sample(range(size + 1), 2))
+            data = choices.choice([b"x", b"\0"]) * (end - start)
+            match choices.choice(["store", "store", "store", "write", "punch", "truncate"]):
+                case "store":
+                    memory[start:end] = data
+                case "write":
+                    os.pwrite(file.fileno(), data, start)
+                case "punch":
+                    home.output(path.parent, f"fallocate --punch-hole --offset {start} --length {end - start} file")
+                    data = bytes(end - start)
+                case "truncate":
+                    file.truncate(start)
+                    file.truncate(size)
+                    end, data = size, bytes(size - start)
+            model[start:end] = data
+            assert memory[:] == model
+            if choices.random() < 0.5:
+                memory.flush()
+                assert reader.read_bytes() == model

@@ -170,6 +170,9 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
     let seen = on_file_or_successor(tree, call, &entry, change).await?;
     if has(valid::SIZE) {
         entry.pages.size.note_set(seen.inode.size);
+        if entry.pages.may_be_mapped() {
+            tree.originals.note_zeroed(entry.number, seen.inode.size..u64::MAX);
+        }
     }
     if entry.number == ROOT {
         tree.root_seen.replace(Some(seen.clone()));

@@ -16,6 +16,7 @@ use crate::{
         FSYNC_FDATASYNC, FallocateIn, FsyncIn, LseekIn, SizeOut, TRANSFER_LOCKOWNER, TransferIn, WRITE_CACHE,
         WRITE_KILL_SUIDGID,
     },
+    mapped_writes,
     mappings::Route,
     privileges, quotas,
     tree::Tree,
@@ -42,6 +43,9 @@ pub async fn read(tree: &Tree, call: &Call) -> Outcome {
     // The kernel takes a short read into its cache for the end of the file.
     if transfer.is_some() && length < asked.size.into() && asked.offset + length < size.newest() {
         size.note_told(asked.offset + length, tree.now());
+    }
+    if transfer.is_some() && file.entry.pages.may_be_mapped() {
+        tree.originals.note_filled(tree, file.entry.number, bytes_of(&asked), &parts.concat());
     }
     Ok(Reply { data: Some(Data { parts, _transfer: transfer }), ..Reply::default() })
 }
@@ -76,12 +80,15 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
         _ => {}
     }
     let written = match appends {
-        false if is_mapped => Box::pin(write_back(tree, &file, &asked, data)).await,
+        false if is_mapped => Box::pin(mapped_writes::write_back(tree, &file, asked.offset, data)).await,
         true => file.fs().append(&file.node, data).await,
         false => file.fs().write_bytes(&file.node, asked.offset, call.share(data)).await,
     };
     entry.pages.distrust();
     let size = written? as u32;
+    if !is_mapped && direct.is_none() && entry.pages.may_be_mapped() {
+        tree.originals.note_written(tree, entry.number, asked.offset, &data[..size as usize]);
+    }
     if let Some(direct) = direct.filter(|_| size > 0 && entry.pages.may_be_mapped_stale(tree)) {
         Box::pin(direct.drop_pages(tree, size.into())).await;
     }
@@ -97,18 +104,6 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
         }
     }
     Ok(Reply::of(&SizeOut { size, unused: 0 }))
-}
-
-/// Writes pages of a mapping, all or with an error: the kernel takes a short write-back for a complete one.
-async fn write_back(tree: &Tree, file: &OpenFile, asked: &TransferIn, data: &[u8]) -> Result<usize, FsError> {
-    let transfer = tree.transfers.begin(file.entry.number, Route::Cache, bytes_of(asked)).await;
-    for mut part in transfer.current_parts() {
-        while !part.is_empty() {
-            let bytes = &data[(part.start - asked.offset) as usize..(part.end - asked.offset) as usize];
-            part.start += file.fs().write(&file.node, part.start, bytes).await? as u64;
-        }
-    }
-    Ok(data.len())
 }
 
 /// A tree that can only be read has nothing to store.
@@ -157,9 +152,12 @@ pub async fn allocate(tree: &Tree, call: &Call) -> Outcome {
         _ if size_min == 0 => return Ok(Reply::default()),
         _ => 0..0,
     };
-    let punched = file.fs().punch(&file.node, range, size_min).await;
+    let punched = file.fs().punch(&file.node, range.clone(), size_min).await;
     file.entry.pages.distrust();
     punched?;
+    if file.entry.pages.may_be_mapped() {
+        tree.originals.note_zeroed(file.entry.number, range);
+    }
     file.entry.pages.size.note_reached(size_min);
     Ok(Reply::default())
 }

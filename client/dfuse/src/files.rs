@@ -171,6 +171,9 @@ pub async fn release(tree: &Tree, call: &Call) -> Outcome {
 pub async fn close(tree: &Tree, handle: u64) -> Result<(), Refused> {
     let Some(file) = tree.files.remove(handle) else { return Ok(()) };
     file.entry.pages.close(file.flags, file.caching);
+    if !file.entry.pages.may_be_mapped() {
+        tree.originals.end(file.entry.number);
+    }
     file.entry.opens.update(|opens| opens - 1);
     let unlocked = locks::end_of_description(tree, &file, handle).await;
     file.fs().close(&file.node).await.map_err(Refused::from).and(unlocked)

@@ -16,7 +16,7 @@ use std::{
 
 use daos::fs::mount::Seen;
 use daos_xstream::{Time, sync::Semaphore};
-use rustix::fs::OFlags;
+use rustix::{fs::OFlags, param::page_size};
 
 use crate::{
     answers,
@@ -68,9 +68,14 @@ impl Pages {
         self.was_filled.set(true);
     }
 
+    /// Whether a description allows a writable shared mapping.
+    pub fn may_be_mapped(&self) -> bool {
+        self.mappers.get() > 0
+    }
+
     /// Whether a mapping may store into a page that lacks a direct write. Since Linux 6.6 such a write begins by dropping its pages.
     pub fn may_be_mapped_stale(&self, tree: &Tree) -> bool {
-        self.mappers.get() > 0 && (self.was_filled.get() || !tree.features.has(feature::DIRECT_IO_ALLOW_MMAP))
+        self.may_be_mapped() && (self.was_filled.get() || !tree.features.has(feature::DIRECT_IO_ALLOW_MMAP))
     }
 
     /// A description that [`open`] gave these flags is closed.
@@ -121,6 +126,10 @@ pub async fn open(tree: &Tree, entry: &Entry, seen: &Seen, flags: OFlags) -> u32
     if pages.cached.get() == Cached::Nothing {
         pages.begin(seen);
     }
+    // Pages from before have no originals. Since Linux 6.6 the kernel drops them at `mmap`.
+    let lacks_originals = flags.contains(OFlags::RDWR)
+        && !pages.may_be_mapped()
+        && !tree.features.has(feature::DIRECT_IO_ALLOW_MMAP);
     pages.was_filled.update(|was_filled| was_filled && entry.opens.get() > 1);
     pages.mappers.update(|mappers| mappers + u32::from(flags.contains(OFlags::RDWR)));
     let only_reads = !flags.intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::DIRECT);
@@ -134,7 +143,7 @@ pub async fn open(tree: &Tree, entry: &Entry, seen: &Seen, flags: OFlags) -> u32
     let appends = flags.contains(OFlags::APPEND) && flags.intersects(OFlags::WRONLY | OFlags::RDWR);
     let is_direct = appends || !profits && tree.features.has(feature::DIRECT_IO_ALLOW_MMAP);
     pages.readers.update(|readers| readers + u32::from(!is_direct));
-    let keep = if pages.are_current(seen) { FOPEN_KEEP_CACHE } else { 0 };
+    let keep = if pages.are_current(seen) && !lacks_originals { FOPEN_KEEP_CACHE } else { 0 };
     keep | if is_direct { FOPEN_DIRECT_IO | FOPEN_PARALLEL_DIRECT_WRITES } else { 0 }
 }
 
@@ -173,7 +182,7 @@ async fn refresh(
         return Ok(true);
     }
     // Once the kernel has the size, a mapping may have changed the last byte. Storing that byte would undo the change.
-    let may_store = || pages.mappers.get() == 0 || size > pages.size.max(tree.now());
+    let may_store = || !pages.may_be_mapped() || size > pages.size.max(tree.now());
     let may_lack_size = size > pages.size.min();
     let has_shrunk = size < size_max.min(pages.size.max(tree.now()));
     let is_settled = size == pages.size.newest() && pages.size.is_settled(tree.now());
@@ -186,6 +195,10 @@ async fn refresh(
         let file = OpenFile::get(tree, handle)?;
         let last = file.fs().read(&file.node, size - 1, 1).await?;
         let Some(&byte) = last.first().filter(|_| may_store()) else { return Ok(false) };
+        // The kernel takes a last page of one byte for complete, and does not read it.
+        if pages.may_be_mapped() && (size - 1).is_multiple_of(page_size() as u64) {
+            tree.originals.note_filled(tree, entry.number, size - 1..size, &[byte]);
+        }
         tree.invalidator.store_byte(entry.number, size - 1, byte).await;
         pages.size.note_reached(size);
     }

@@ -25,6 +25,7 @@ use crate::{
     nfs::ServerThreads,
     nodes::Nodes,
     orders::RELEASE,
+    originals::Originals,
     session::Session,
 };
 
@@ -39,6 +40,7 @@ pub struct Tree {
     pub files: Handles<OpenFile>,
     pub listings: Handles<Listing>,
     pub transfers: Rc<Transfers>,
+    pub originals: Rc<Originals>,
     pub unlocks: Unlocks,
     pub retries: Retries,
     /// The root, as it was seen last.
@@ -74,6 +76,7 @@ impl Tree {
             files: Handles::default(),
             listings: Handles::default(),
             transfers: Rc::default(),
+            originals: Rc::default(),
             unlocks: Unlocks::default(),
             retries: Retries::default(),
             root_seen: RefCell::default(),
