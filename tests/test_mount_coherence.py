@@ -72,12 +72,15 @@ def test_a_read_sees_a_write_that_has_grown_the_file(home, old_kernel):
     """Only the answer to GETATTR told the kernel of the change, and it discards that answer if another one has come meanwhile."""
     written, read = (home.mount(old_kernel=old_kernel) / "file" for _ in range(2))
     written.write_bytes(bytes(64))
-    with open(written, "r+b", buffering=0) as writer, open(read, "rb", buffering=0) as reader:
-        with repeated(read.stat, *[lambda: os.pread(reader.fileno(), 8, 0)] * 2):
-            for count in range(400):
-                data = b"%08d" % count * (9 + 2 * count)
-                os.pwrite(writer.fileno(), data, 0)
-                assert os.pread(reader.fileno(), 1 << 16, 0) == data
+    with (
+        open(written, "r+b", buffering=0) as writer,
+        open(read, "rb", buffering=0) as reader,
+        repeated(read.stat, *[lambda: os.pread(reader.fileno(), 8, 0)] * 2),
+    ):
+        for count in range(1500):
+            data = b"%08d" % count * (9 + count)
+            os.pwrite(writer.fileno(), data, 0)
+            assert os.pread(reader.fileno(), 1 << 16, 0) == data
 
 
 @pytest.fixture
@@ -119,11 +122,15 @@ def test_appends_without_the_flag_of_open_keep_all_records(home, old_kernel, app
     paths = [home.mount(old_kernel=old_kernel) / "log" for _ in range(2)]
     records = [b"%07d\n" % number for number in range(200)]
     with open(paths[0], "wb", buffering=0) as one, open(paths[1], "r+b", buffering=0) as two:
-        for file, record in zip([one, two] * 10, records):
+        for file, record in zip([one, two] * 10, records[:20], strict=True):
             append(file, record)
         assert paths[0].read_bytes() == b"".join(records[:20])
         with repeated(*(path.stat for path in paths)), ThreadPoolExecutor() as threads:
-            list(threads.map(lambda file, own: [append(file, record) for record in own], [one, two], [records[20::2], records[21::2]]))
+            list(
+                threads.map(
+                    lambda file, own: [append(file, record) for record in own], [one, two], [records[20::2], records[21::2]]
+                )
+            )
         assert sorted(paths[0].read_bytes().splitlines(keepends=True)) == records
         one.truncate(0)
         append(two, b"first")
