@@ -120,10 +120,15 @@ impl Life {
                 format!("the removed file {value} has lost bytes in a handover"),
             );
         }
+        let mut faults = model.faults.get();
         mount.close(&file).await?;
-        let is_gone = async || mount.stat(&file).await.is_err();
-        if !self.within(FREEING_MAX, is_gone).await {
-            model.breach(Promise::RemovalFreesAll, format!("the removed file {value} outlasts its close"));
+        // The time counts from the end of the last fault.
+        while !self.within(FREEING_MAX, async || mount.stat(&file).await.is_err()).await {
+            if !self.has_fault_since(std::mem::replace(&mut faults, model.faults.get())) {
+                model
+                    .breach(Promise::RemovalFreesAll, format!("the removed file {value} outlasts its close"));
+                break;
+            }
         }
         Ok(())
     }
