@@ -48,7 +48,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
     };
     // The kernel's pages may come from a later open.
     if let Some(file) = is_for_read.then(|| tree.files.get(asked.handle).ok()).flatten() {
-        file.check_version(Some(seen.inode.changed))?;
+        file.check_version(file.fs().version_of(&seen))?;
     }
     Ok(Reply::of(&match is_for_read {
         true => pages::attributes_for_read(tree, &entry, asked.handle, &seen, size_max).await?,

@@ -49,9 +49,9 @@ impl OpenFile {
         &self.entry.view.fs
     }
 
-    /// Refuses a read of a received file whose time of change is another one than at the open. The program would get parts of two snapshots.
-    pub fn check_version(&self, changed: Option<u64>) -> Result<(), Refused> {
-        if self.version.is_none() || self.version == changed { Ok(()) } else { Err(ESTALE) }
+    /// Refuses a read of a received file whose version is another one than at the open. The program would get parts of two snapshots.
+    pub fn check_version(&self, now: Option<u64>) -> Result<(), Refused> {
+        if self.version.zip(now).is_none_or(|(opened, now)| opened == now) { Ok(()) } else { Err(ESTALE) }
     }
 
     pub fn image(&self, export: &mut Export) -> FileImage {

@@ -6,7 +6,10 @@ use std::{
 };
 
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{Access, Env, IoBuffer, RemoteBuffer, Rng, rpc::Status};
+use daos_xstream::{
+    Access, Env, IoBuffer, RemoteBuffer, Rng,
+    rpc::{OrderedCall, Status},
+};
 
 use super::{ContainerHandle, DsmError, data_threads::BulkRequest};
 use crate::rpc::{
@@ -473,6 +476,8 @@ impl<E: Env> ObjectIo<E> {
 
     /// Uses some objects no more, all of which the target of `at` serves. Each comes with its user's number.
     pub async fn end_uses(&self, at: ObjectAddress, uses: &[(ObjectId, u64)]) -> Result<(), DsmError> {
+        // A change that was given up could begin a use again after its end.
+        drop(OrderedCall::begin(self.container.caller().endpoint()).await);
         let mut told = Ok(());
         for uses in uses.chunks(USES_AT_ONCE) {
             let encode = |body: &mut Vec<u8>, _| {

@@ -78,7 +78,7 @@ pub(crate) struct OpenFile<T> {
     /// See [`File::size_seen`].
     pub(crate) size_seen: Cell<u64>,
     is_regular: bool,
-    /// In a received container: the time of change that it had when it was opened. A later snapshot may have other bytes.
+    /// In a received container: its [version](Shared::version_of) when it was opened.
     pub(crate) version: Option<u64>,
     pub(crate) remembered: Remembered<T>,
     pub(crate) promised: Promised<T>,
@@ -131,18 +131,19 @@ impl<T: Store> File<T> {
 
     /// Opens the file whose inode lies at `place`.
     pub(crate) fn at(shared: &Rc<Shared<T>>, place: Place<T>, inode: &Inode) -> Result<Self, FsError> {
-        let key = (place.document.id(), place.dkey.clone());
+        let (key, version) =
+            ((place.document.id(), place.dkey.clone()), shared.version_of(inode.changed, inode.writing));
         let open = match shared.is_timed() {
             true => shared.opened(inode.object),
             false => shared.open_files.borrow().get(&key),
         };
-        if let Some(open) =
-            open.filter(|open| open.object == inode.object && open.is_of_version(inode.changed))
+        if let Some(open) = open
+            .filter(|open| open.object == inode.object && open.is_of_version(inode.changed, inode.writing))
         {
             return Ok(Self(open));
         }
         let open = OpenFile::new(shared, inode.object, Some(place), inode.options, inode.changed)?;
-        let open = Rc::new(OpenFile { is_regular: inode.kind == Kind::File, ..open });
+        let open = Rc::new(OpenFile { is_regular: inode.kind == Kind::File, version, ..open });
         match shared.is_timed() {
             true => shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open)),
             false => shared.open_files.borrow_mut().insert(key, Rc::downgrade(&open)),
@@ -158,8 +159,9 @@ impl<T: Store> File<T> {
         in_use: Option<Rc<InUse>>,
     ) -> Result<Self, FsError> {
         let file = Self::at(shared, place, inode)?;
+        // Another task may have opened it already, and be setting or clearing the mark.
         if inode.writing {
-            file.0.state.handle(Event::Join);
+            file.0.state.handle(if Rc::strong_count(&file.0) == 1 { Event::Join } else { Event::SawMark });
         }
         *file.0.in_use.borrow_mut() = in_use;
         Ok(file)
@@ -411,11 +413,6 @@ impl<T> OpenFile<T> {
             && self.place.borrow().is_some()
     }
 
-    /// Whether it may read an entry with this time of change.
-    pub(crate) fn is_of_version(&self, changed: u64) -> bool {
-        self.version.is_none_or(|version| version == changed)
-    }
-
     /// This process is about to cut the file, or has done so.
     pub(crate) fn forget_size(&self) {
         self.size_seen.set(0);
@@ -462,7 +459,7 @@ impl<T: Store> OpenFile<T> {
             changed: Cell::new(changed),
             size_seen: Cell::new(0),
             is_regular: true,
-            version: shared.targets.is_copy().then_some(changed),
+            version: shared.version_of(changed, false),
             remembered: Remembered::new(changed),
             promised: Promised::default(),
         })

@@ -7,7 +7,7 @@ use super::{Content, FILE_BYTES_MAX, File, OpenFile};
 use crate::{
     FsError,
     format::inode::{AKEYS, akeys_without_data},
-    fs::Store,
+    fs::{Shared, Store},
 };
 
 /// What a read has found.
@@ -36,6 +36,13 @@ fn copy_first(first: &[u8], offset: u64, head: &mut [u8]) -> usize {
     head[..stored.len()].copy_from_slice(stored);
     head[stored.len()..].fill(0);
     stored.len()
+}
+
+impl<T: Store> Shared<T> {
+    /// In a received container: a number that changes with the bytes of a file. A marked file changes without its entry, so any snapshot counts.
+    pub(crate) fn version_of(&self, changed: u64, is_marked: bool) -> Option<u64> {
+        self.targets.shown().map(|shown| if is_marked { shown.0 } else { changed })
+    }
 }
 
 impl<T: Store> File<T> {
@@ -193,10 +200,17 @@ impl<T: Store> OpenFile<T> {
         (room, Ok(Seen { within, has_gap, is_new }))
     }
 
+    /// Whether it may read an entry with this time of change and this mark.
+    pub(crate) fn is_of_version(&self, changed: u64, is_marked: bool) -> bool {
+        // A container that was promoted meanwhile has no versions any more.
+        self.version.is_none()
+            || self.shared.version_of(changed, is_marked).is_none_or(|now| Some(now) == self.version)
+    }
+
     /// Refuses the entry of a received file that a later snapshot has changed. Its reader would get parts of both.
     fn same_version(&self, content: Result<Content, FsError>) -> Result<Content, FsError> {
         match content? {
-            content if self.is_of_version(content.changed) => Ok(content),
+            content if self.is_of_version(content.changed, content.writing) => Ok(content),
             _ => Err(FsError::NotFound("a newer snapshot has changed the file; open it again".to_owned())),
         }
     }

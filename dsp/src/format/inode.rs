@@ -239,8 +239,13 @@ impl Inode {
     /// The same with another count of names, changed at `now`.
     pub(crate) fn with_links(&self, links: u32, now: u64) -> Self {
         let mut inode = Self { extra: Extra { links: links.into(), ..self.extra }, ..self.clone() };
-        inode.mark_changed(now);
+        inode.changed = self.change_of_name(now);
         inode
+    }
+
+    /// The time of change after a rename or link at `now`. That of a marked file hardly moves, or it would hide the time of its writes.
+    pub(crate) fn change_of_name(&self, now: u64) -> u64 {
+        self.next_change(if self.writing { 0 } else { now })
     }
 
     /// Each change gets a later `changed`, whichever client's clock it has. Caches rely on that.

@@ -317,7 +317,7 @@ impl<E: Env> Node<E> {
         self.0.object
     }
 
-    /// Of an open file in a received container: the time of change that reads insist on. An open that finds another one replaces it.
+    /// Of an open file in a received container: the version of its bytes that reads insist on. An open that finds another one replaces it.
     pub fn version(&self) -> Option<u64> {
         self.0.data.handle.borrow().as_ref()?.0.version
     }

@@ -23,6 +23,11 @@ impl<E: Env> Mount<E> {
         opened
     }
 
+    /// In a received container: the [version](Node::version) of a file that was just seen.
+    pub fn version_of(&self, seen: &Seen) -> Option<u64> {
+        self.0.shared.version_of(seen.inode.changed, seen.inode.writing)
+    }
+
     /// Closes a file once.
     #[boxed]
     pub async fn close(&self, node: &Node<E>) -> Result<(), FsError> {
@@ -83,7 +88,10 @@ impl<E: Env> Inner<E> {
         let known = self.contents(node).await?;
         known.0.inode.check_regular(&node.0.name.borrow().1)?;
         let at = node.0.at.borrow().clone();
-        let file = match node.handle().filter(|file| file.0.is_of_version(known.0.inode.changed)) {
+        let file = match node
+            .handle()
+            .filter(|file| file.0.is_of_version(known.0.inode.changed, known.0.inode.writing))
+        {
             Some(file) => {
                 file.0.reopen_at(at);
                 file

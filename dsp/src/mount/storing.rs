@@ -215,6 +215,10 @@ impl<E: Env> Inner<E> {
         let unmarks = closing.as_ref().is_some_and(|closing| closing.action != Action::KeepMark);
         now.inode.writing = !unmarks && stored.as_ref().is_some_and(|stored| stored.inode.writing);
         now.inode.is_dense &= !now.inode.writing;
+        if now.inode.writing && now.inode.modified != now.inode.changed {
+            // If this mount dies, the time at which its data was stored must not replace one that a program has set.
+            now.inode.mark_changed(self.shared.now());
+        }
         debug_assert_eq!(
             now.inode.writing,
             data.state.holds_mark(),

@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use daos_dsr::client::Condition;
+use daos_dsr::client::{Change, Condition};
 use daos_types::Epoch;
 use daos_xstream::Defect;
 
@@ -50,7 +50,19 @@ impl<T: Store> OpenFile<T> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(written.expect("an append has bytes"))
+        let written = written.expect("an append has bytes");
+        if written.end - written.start < data.len() as u64 {
+            // Otherwise the turn runs out.
+            let _ = Box::pin(self.leave_turn(number)).await;
+        }
+        Ok(written)
+    }
+
+    /// Ends the turn of an append that has broken off.
+    async fn leave_turn(&self, number: u64) -> Result<(), FsError> {
+        let at = self.entry().await?.at.clone();
+        let step = at.document.step(&at.dkey, vec![Condition::Appends(number, false)], Change::Nothing)?;
+        Ok(self.targets().transact(&[step]).await?)
     }
 
     /// Returns where the part lies. `None`: the file does not end where the part `before` did.

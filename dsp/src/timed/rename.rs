@@ -144,7 +144,7 @@ impl<T: Store> Shared<T> {
         if let Some((_, pointer)) = &entry.pointer {
             return transaction.at(at, conditions, Change::Set(&pointer.records()));
         }
-        let moved = entry.stored.changed_at(&entry.inode.next_change(now).to_le_bytes());
+        let moved = entry.stored.changed_at(&entry.inode.change_of_name(now).to_le_bytes());
         transaction.at(at, conditions, Change::Set(&moved.records()))?;
         self.tell_move(transaction, &entry.inode, in_use.then_some(at))
     }

@@ -80,7 +80,11 @@ impl<T: Store> OpenFile<T> {
         steps: Vec<Step<'_>>,
         sole: &[u16],
     ) -> Result<bool, FsError> {
-        let in_use = self.unstored_use();
+        // A removal must work in a full pool, which has no room for a use. It stores its own size.
+        let has = |is_kind: fn(&Change<'_>) -> bool| steps.iter().any(|step| is_kind(&step.change));
+        let removes = has(|change| matches!(change, Change::Remove(_)))
+            && !has(|change| matches!(change, Change::Write(..)));
+        let in_use = self.unstored_use().filter(|_| !removes);
         let last = in_use.as_ref().map(|in_use| in_use.step_to_store(&self.shared)).transpose()?;
         let is_made = has_held(self.change(change, (steps, last), sole).await)?;
         in_use.filter(|_| is_made).inspect(|in_use| in_use.is_stored.set(true));

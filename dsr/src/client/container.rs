@@ -508,8 +508,8 @@ impl<E: Env> TargetObjects for Container<E> {
         Ok(self.objects.open_entry(at, dkey, akeys, open).await?)
     }
 
-    fn is_copy(&self) -> bool {
-        self.handle().is_copy()
+    fn shown(&self) -> Option<Epoch> {
+        self.handle().shown_last()
     }
 
     fn moment(&self) -> Time {

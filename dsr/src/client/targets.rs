@@ -241,10 +241,10 @@ pub trait TargetObjects: Clone + 'static {
         TRANSACT_PARTS_MAX
     }
 
-    /// Whether the container is a received one, whose state moves from snapshot to snapshot.
+    /// The snapshot that the last read of a received container has seen. `None` for other containers.
     #[doc(hidden)]
-    fn is_copy(&self) -> bool {
-        false
+    fn shown(&self) -> Option<Epoch> {
+        None
     }
 
     /// Whether the simulator has planted this bug.

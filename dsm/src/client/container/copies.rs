@@ -85,11 +85,6 @@ impl<E: Env> ContainerHandle<E> {
         self.0.view.get() != View::Present
     }
 
-    /// Whether it read a copy when it asked last.
-    pub fn is_copy(&self) -> bool {
-        matches!(self.0.view.get(), View::Copy(..))
-    }
-
     /// The snapshot that it reads, if it reads a copy.
     pub async fn shown(&self) -> Result<Option<Epoch>, DsmError> {
         if self.shown_now().is_none() {
@@ -105,7 +100,8 @@ impl<E: Env> ContainerHandle<E> {
         (!is_old).then(|| self.shown_last())
     }
 
-    fn shown_last(&self) -> Option<Epoch> {
+    /// The snapshot that it read when it asked last, if it reads a copy.
+    pub fn shown_last(&self) -> Option<Epoch> {
         match self.0.view.get() {
             View::Copy(shown, _) if !self.caller().env().planted(Bug::UnpinnedCopy) => Some(shown),
             _ => None,

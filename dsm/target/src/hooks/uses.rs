@@ -126,12 +126,7 @@ pub trait Uses<E: Env> {
     fn check(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>, leaves_note: bool) -> Result<(), Failed>;
 
     /// Begins and stores the uses of a transaction's [writers](TransactPart::writers), ahead of it in the log. They stay if it is refused.
-    fn store_writers(
-        &self,
-        handle: &Handle<E>,
-        parts: &[TransactPart<'_>],
-        with_reserve: bool,
-    ) -> Result<(), Failed>;
+    fn store_writers(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Failed>;
 
     /// Refuses a transaction within one vpool unless its notes have room and its uses can begin. Removes the stored uses that it ends,
     /// at the oldest epoch that can be written.

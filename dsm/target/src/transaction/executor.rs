@@ -266,6 +266,8 @@ impl<E: Env> Executor<E> {
         seen_empty: bool,
     ) -> Result<(), Failed> {
         for part in parts {
+            // First: a client that has to wait for another's append must pause, and gain no precedence over it.
+            self.uses.check(container, &part.request, part.note().is_some())?;
             let checked = update::check_conditions(tx, &part.request, seen_empty);
             if matches!(&checked, Err(Failed::Refused(refusal)) if refusal.status == Status::CHANGED)
                 && part.request.object().object_type() == ObjectType::Document
@@ -282,7 +284,6 @@ impl<E: Env> Executor<E> {
                 let transactions = self.pools.transactions(container.0)?;
                 transactions.unread.check_turn(container.1, &part.request, self.env.clock())?;
             }
-            self.uses.check(container, &part.request, part.note().is_some())?;
         }
         for part in parts.iter().take_while(|_| !self.precedence.is_idle()) {
             if self.precedence.note_success(&access_of(container.1, handle, &part.request, true))
@@ -314,8 +315,7 @@ impl<E: Env> Executor<E> {
         if !seen_empty {
             self.check_gate(at, handle.uuid, parts)?;
         }
-        let with_reserve = may_use_reserve(container.pool(), parts)?;
-        self.uses.store_writers(handle, parts, with_reserve)?;
+        self.uses.store_writers(handle, parts)?;
         let work = |tx: &mut Batch<'_, '_, '_>| {
             let turn = once::begin(tx, oldest, handle.uuid, call)?;
             if turn == Turn::New {
@@ -325,7 +325,7 @@ impl<E: Env> Executor<E> {
             }
             Ok::<_, Failed>(turn)
         };
-        let (turn, sealed) = match with_reserve {
+        let (turn, sealed) = match may_use_reserve(container.pool(), parts)? {
             true => container.reserved_transaction(work)?,
             false => container.transaction(work)?,
         };
@@ -356,7 +356,7 @@ impl<E: Env> Executor<E> {
         let store = || {
             // The uses of a handle that was closed meanwhile have been ended already.
             handle.check_open().map_err(|(status, text)| Refusal::new(status, text))?;
-            self.uses.store_writers(handle, parts, may_use_reserve(vpool, parts)?)
+            self.uses.store_writers(handle, parts)
         };
         self.retries.with_room(vpool, handle.pool, store).await
     }

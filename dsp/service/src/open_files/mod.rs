@@ -124,16 +124,13 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
         self.check_unused(at, request)
     }
 
-    fn store_writers(
-        &self,
-        handle: &Handle<E>,
-        parts: &[TransactPart<'_>],
-        with_reserve: bool,
-    ) -> Result<(), Failed> {
-        parts
-            .iter()
-            .flat_map(TransactPart::writers)
-            .try_for_each(|of| self.store_writer(handle, of, with_reserve))
+    fn store_writers(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Failed> {
+        let mut writers = parts.iter().flat_map(TransactPart::writers);
+        match (writers.next(), writers.next()) {
+            (None, _) => Ok(()),
+            (Some(of), None) => self.store_writer(handle, of),
+            _ => Err(Refusal::from(Malformed("a transaction stores more than one use")).into()),
+        }
     }
 
     fn admit(

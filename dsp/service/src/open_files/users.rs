@@ -196,12 +196,7 @@ impl<E: Env> OpenFiles<E> {
     }
 
     /// Begins a use unless it has begun, and stores it. The caller's flush follows.
-    pub(super) fn store_writer(
-        &self,
-        handle: &Handle<E>,
-        of: UseOf,
-        with_reserve: bool,
-    ) -> Result<(), Failed> {
+    pub(super) fn store_writer(&self, handle: &Handle<E>, of: UseOf) -> Result<(), Failed> {
         self.begin_use(handle, of)?;
         let (users, store) = (self.users_of(handle.pool)?, &handle.container);
         let slot = users
@@ -211,8 +206,7 @@ impl<E: Env> OpenFiles<E> {
             return Ok(());
         }
         let oldest = store.oldest_readable()?;
-        let put = |tx: &mut Batch<'_, '_, '_>| put_use(tx, oldest, (handle.uuid, slot), Some(of));
-        let _ = if with_reserve { store.reserved_transaction(put)? } else { store.transaction(put)? };
+        let _ = store.transaction(|tx| put_use(tx, oldest, (handle.uuid, slot), Some(of)))?;
         users.0.borrow_mut().set_written(handle.uuid, slot, true);
         Ok(())
     }

@@ -252,6 +252,12 @@ fn the_time_of_a_file_follows_the_writes_of_a_dead_writer() {
         file.write_at(5000, b"later").await.expect("written");
         drop(file);
         writer.fs.sync().await.expect("its use has ended");
+        tree.sleep(SECOND).await;
+        tree.fs
+            .rename("/file", "/moved")
+            .await
+            .and(tree.fs.rename("/moved", "/file").await)
+            .expect("renamed");
         let marked = stat().await;
         assert!(marked.is_being_written() && marked.modified >= noted.modified + 900_000_000);
         tree.sleep(SECOND).await;
