@@ -29,6 +29,8 @@ use crate::{
 const SPREAD_BELIEVED: Duration = Duration::from_millis(500);
 /// How long the estimated stored bytes of a file are believed while it only grows.
 const ESTIMATE_BELIEVED: Duration = Duration::from_secs(1);
+/// How long those of a large file are believed after this mount's last write to it. That covers a slow sync.
+const WRITTEN_BELIEVED: Duration = Duration::from_secs(5);
 /// How often a writer looks whether the other writers of its file have gone.
 const TIDY_EVERY: Duration = Duration::from_secs(2);
 /// What an extended attribute takes beside its name and value, at most.
@@ -341,7 +343,7 @@ impl<E: Env> Inner<E> {
             estimate.set(Some(Estimate {
                 stored_bytes: stored_bytes.min(size),
                 size,
-                until: self.now() + ESTIMATE_BELIEVED,
+                until: self.now() + WRITTEN_BELIEVED,
             }));
         }
     }
