@@ -2,7 +2,7 @@
 # Installs what building and testing need on Debian 12 and the machine lacks: scripts/install.sh [PACKAGE ...]
 # Quick when nothing is missing. A test names the packages that only it needs.
 set -euo pipefail
-rust=1.95
+rust=1.100
 
 packages=(build-essential clang curl jq libclang-dev libfabric-dev libisal-dev libpmem1 pkg-config protobuf-compiler python3 "$@")
 missing=()

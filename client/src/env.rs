@@ -31,7 +31,7 @@ use daos_xstream_local::{LocalFabric, wait_readable};
 use daos_xstream_ofi::OfiFabric;
 use daos_xstream_secure::Secure;
 use rand_chacha::ChaCha12Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng as _, SeedableRng};
 use rustix::{
     event::{EventfdFlags, eventfd},
     rand::{GetRandomFlags, getrandom},

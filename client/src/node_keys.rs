@@ -31,7 +31,7 @@ impl<E: Env> Client<E> {
             gids: limits.gids,
             root_as: limits.root_as,
         };
-        let request = postcard::to_stdvec(&request).expect("it is plain data");
+        let request = postcard::to_vec(&request).expect("it is plain data");
         let key =
             self.local_system_call(NODE_KEY, &request, TIMEOUT).await.map_err(|error| {
                 match Status(error.status()) {

@@ -72,7 +72,7 @@ fn main() -> ExitCode {
         Err(code) => return code,
     };
     if let Err(failure) = arguments.check_places() {
-        finish("dfuse", arguments.system.json, Err(failure));
+        _ = finish("dfuse", arguments.system.json, Err(failure));
         return ExitCode::from(2);
     }
     if arguments.upgrade {

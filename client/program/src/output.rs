@@ -196,7 +196,7 @@ pub fn parse<P: Parser>(program: &str) -> Result<P, ExitCode> {
         }
         let line = text.lines().next().unwrap_or_default();
         let line = line.strip_prefix("error: ").unwrap_or(line).to_owned();
-        finish(program, true, Err(Failure::new(22, line)));
+        _ = finish(program, true, Err(Failure::new(22, line)));
         ExitCode::from(2)
     })
 }
@@ -248,7 +248,7 @@ pub fn finish_partly(program: &str, json: bool, answer: Answer, failure: Failure
             return ExitCode::FAILURE;
         }
     } else {
-        finish(program, false, Ok(answer));
+        _ = finish(program, false, Ok(answer));
     }
     finish(program, false, Err(failure))
 }

@@ -95,6 +95,7 @@ impl Algorithm {
             crc64nvme: (self == Self::Crc64Nvme).then(Default::default),
             sha1: (self == Self::Sha1).then(Default::default),
             sha256: (self == Self::Sha256).then(Default::default),
+            ..Default::default()
         }
     }
 }

@@ -63,7 +63,7 @@ impl Shares {
 
 impl Budget {
     pub fn charge(&'static self, bytes: usize) -> Option<Charge> {
-        self.0.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).ok().map(|_| Charge {
+        self.0.try_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).ok().map(|_| Charge {
             budget: self,
             bytes,
             share: None,

@@ -6,7 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// The bytes of a record.
 pub fn encode<T: Serialize>(record: &T) -> Vec<u8> {
-    postcard::to_stdvec(record).expect("records are made of plain data")
+    postcard::to_vec(record).expect("records are made of plain data")
 }
 
 /// The record that these bytes are.

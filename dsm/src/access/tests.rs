@@ -42,7 +42,7 @@ fn entries_print_as_they_parse() {
 #[test]
 fn lists_from_outside_are_checked() {
     let entry: Entry = "A::OWNER@:r".parse().expect("parses");
-    let bytes = postcard::to_stdvec(&vec![entry, entry]).expect("serialises");
+    let bytes = postcard::to_vec(&vec![entry, entry]).expect("serialises");
     assert!(postcard::from_bytes::<Acl>(&bytes).is_err());
     assert!(postcard::from_bytes::<Capabilities>(&[0xff, 0xff, 0x03]).is_err());
 }

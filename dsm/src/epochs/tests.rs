@@ -20,7 +20,7 @@ fn step(epochs: &mut ContainerEpochs, row: &str) -> Result<String, EpochError> {
         }
         "restart" => {
             let stored = |record: &HandleEpochs| {
-                let bytes = postcard::to_stdvec(record).expect("serialises");
+                let bytes = postcard::to_vec(record).expect("serialises");
                 postcard::from_bytes(&bytes).expect("deserialises")
             };
             let handles: Vec<_> = epochs.handles().map(|(handle, record)| (handle, stored(record))).collect();

@@ -103,7 +103,7 @@ fn changes_lead_from_every_version_to_the_newest() {
         let mut follower = old.clone();
         follower.apply(&map.changes_since(old.version())).expect("applies");
         assert_eq!(follower, map, "from version {}", old.version());
-        let bytes = postcard::to_stdvec(old).expect("serialises");
+        let bytes = postcard::to_vec(old).expect("serialises");
         assert_eq!(&postcard::from_bytes::<PoolMap>(&bytes).expect("deserialises"), old);
     }
 }

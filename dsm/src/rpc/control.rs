@@ -26,7 +26,7 @@ pub const COMMIT_HANDLES_MAX: usize = 64;
 
 /// The bytes of a body.
 pub fn encode<T: Serialize>(body: &T) -> Vec<u8> {
-    postcard::to_stdvec(body).expect("bodies are made of plain data")
+    postcard::to_vec(body).expect("bodies are made of plain data")
 }
 
 /// The body that these bytes are.
@@ -665,7 +665,7 @@ mod tests {
         for text in ["", "a b", "é", "550e8400-e29b-41d4-a716-446655440000", &"x".repeat(128)] {
             assert!(text.parse::<Label>().is_err(), "{text:?} was taken");
         }
-        let bytes = postcard::to_stdvec("a b").expect("serialises");
+        let bytes = postcard::to_vec("a b").expect("serialises");
         assert!(decode::<Label>(&bytes).is_err());
     }
 

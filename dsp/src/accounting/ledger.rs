@@ -51,7 +51,7 @@ pub(super) fn names_key(file: ObjectId) -> Vec<u8> {
 pub(super) type Writes = BTreeMap<(Vec<u8>, Vec<u8>), Option<Vec<u8>>>;
 
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("plain data")
+    postcard::to_vec(value).expect("plain data")
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FsError> {

@@ -99,7 +99,7 @@ impl<E: Env> Leases<E> {
     }
 
     pub(super) async fn call(&self, session: &Session, verb: Verb) -> Result<Reply, DsmError> {
-        let request = postcard::to_stdvec(&Request { session: session.number, verb }).expect("plain data");
+        let request = postcard::to_vec(&Request { session: session.number, verb }).expect("plain data");
         let reply = self.io.call_gate(session.at, &request).await;
         self.is_over
             .set(self.is_over() || reply.as_ref().is_err_and(|error| error.status() == Status::BAD_HANDLE));

@@ -48,7 +48,7 @@ struct Piece {
 
 /// The pieces of a transfer. Their clusters go to no other file while this lives.
 struct Route {
-    pieces: SmallVec<[Piece; 2]>,
+    pieces: SmallVec<Piece, 2>,
     /// Some of them are being copied to another drive.
     is_moving: bool,
     _pin: Arc<()>,

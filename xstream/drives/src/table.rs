@@ -285,7 +285,7 @@ impl Table {
 
 impl Record {
     pub fn encode(&self, bytes: &mut Vec<u8>) {
-        postcard::to_io(self, bytes).expect("a record is plain data");
+        postcard::to_extend(self, bytes).expect("a record is plain data");
     }
 }
 

@@ -134,7 +134,7 @@ impl<E: Env> Witness<E> {
     pub async fn write(&self) -> Result<(), MediaError> {
         let _turn = self.writing.acquire().await;
         let state = Position { generation: self.reserved.get(), sequence: self.confirmed.get() };
-        let floors = postcard::to_io(&*self.floors.borrow(), Vec::new()).expect("floors are plain data");
+        let floors = postcard::to_vec(&*self.floors.borrow()).expect("floors are plain data");
         assert_eq!(frame::bytes_for(floors.len()), BLOCK, "only the drives of the table have floors");
         for _ in 0..2 {
             let copy = frame::encode(self.engine, state, &floors);

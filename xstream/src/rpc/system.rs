@@ -227,7 +227,7 @@ impl<E: Env> Service<E> for SystemService {
         match request.header.opcode() {
             NULL => responder.reply(&[]),
             ECHO => responder.reply(&[request.body]),
-            QUERY => match postcard::to_stdvec(&*self.info.borrow()) {
+            QUERY => match postcard::to_vec(&*self.info.borrow()) {
                 Ok(body) => responder.reply(&[&body]),
                 Err(error) => responder.fail(Status::INTERNAL, &error.to_string()),
             },
@@ -314,7 +314,7 @@ pub async fn query<E: Env>(endpoint: &Endpoint<E>, peer: PeerId) -> Result<Syste
     postcard::from_bytes(reply.body()).map_err(|error| RpcError::Refused {
         status: Status::BAD_PROTOCOL,
         map_version: 0,
-        message: format!("the engine's description cannot be read: {error}"),
+        message: format!("the engine's description cannot be read: {error:?}"),
     })
 }
 

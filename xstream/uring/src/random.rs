@@ -7,7 +7,7 @@ use std::{cell::RefCell, io};
 
 use daos_xstream::Rng;
 use rand_chacha::ChaCha12Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng as _, SeedableRng};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 /// Randomness of the real world.

@@ -135,7 +135,7 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
             }
         };
         let info: SystemInfo = postcard::from_bytes(&body).map_err(|error| {
-            let text = format!("the engine's answer cannot be read: {error}; use programs of its version");
+            let text = format!("the engine's answer cannot be read ({error:?}); use programs of its version");
             Failure::new(71, text)
         })?;
         if info.formatted && removed.contains(&info.rank) {

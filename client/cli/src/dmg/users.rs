@@ -79,7 +79,7 @@ async fn add(
     let days = days.or(is_limited.then_some(LONE_ENGINE_DAYS));
     let (KeyRequest { uid, gid, expires }, groups) = claim(client, user, days, named)?;
     private_output::make_private()?;
-    let request = postcard::to_stdvec(&(KeyRequest { uid, gid, expires }, &groups));
+    let request = postcard::to_vec(&(KeyRequest { uid, gid, expires }, &groups));
     let request = request.map_err(|error| Failure::new(22, error.to_string()))?;
     let key = client.local_system_call(system::KEY_WITH_GROUPS, &request, TIMEOUT).await.map_err(
         |error| match Failure::from(error) {

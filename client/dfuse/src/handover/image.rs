@@ -132,7 +132,9 @@ pub fn damaged() -> io::Error {
 
 impl Image {
     fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, VERSION.to_le_bytes().to_vec()).expect("plain data")
+        let mut bytes = VERSION.to_le_bytes().to_vec();
+        postcard::to_extend(self, &mut bytes).expect("plain data");
+        bytes
     }
 
     fn decode(bytes: &[u8]) -> io::Result<Self> {

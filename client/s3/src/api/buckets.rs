@@ -31,6 +31,7 @@ impl Call {
         });
         exports.sort_by(|one, other| one.label.cmp(&other.label));
         let buckets = exports.iter().take(count_max).map(|export| Bucket {
+            bucket_arn: None,
             name: Some(export.label.to_string()),
             creation_date: Some(timestamp(export.since as i64)),
             bucket_region: None,
@@ -49,7 +50,7 @@ impl Call {
     pub async fn create_bucket(&self, input: CreateBucketInput) -> Result<CreateBucketOutput> {
         check_no_subresource(&self.uri, &[])?;
         self.gateway.create_bucket(&self.key, &input.bucket).await?;
-        Ok(CreateBucketOutput { location: Some(format!("/{}", input.bucket)) })
+        Ok(CreateBucketOutput { location: Some(format!("/{}", input.bucket)), bucket_arn: None })
     }
 
     pub async fn delete_bucket(&self, input: DeleteBucketInput) -> Result<DeleteBucketOutput> {

@@ -28,7 +28,7 @@ macro_rules! described {
                 ("content-disposition", $input.content_disposition.take()),
                 ("content-language", $input.content_language.take()),
                 ("cache-control", $input.cache_control.take()),
-                ("expires", $input.expires.as_ref().map($crate::http::http_date)),
+                ("expires", $input.expires.take()),
             ],
             $input.metadata.take(),
             $input.tagging.as_deref(),

@@ -225,6 +225,8 @@ fn builder(front: &Front, skew_seconds: u32) -> S3ServiceBuilder {
     let mut config = S3Config::default();
     config.presigned_url_max_skew_time_secs = skew_seconds;
     config.xml_max_body_size = guard::DOCUMENT_BYTES_MAX as usize;
+    // The guard tells a request by its method and parameters, so `x-id` must not choose another operation.
+    config.operation_id_routing = false;
     config.post_object_max_file_size = guard::FORM_BYTES_MAX;
     (config.form_max_field_size, config.form_max_fields_size) = (32 << 10, 64 << 10);
     let mut builder = S3ServiceBuilder::new(front.clone());

@@ -115,8 +115,7 @@ macro_rules! answer {
                 .map(|part| format!("bytes {}-{}/{}", part.start, part.end - 1, object.inode.size)),
             content_type: header("content-type").or_else(|| Some("binary/octet-stream".to_owned())),
             e_tag: etag(&record.etag),
-            expires: header("expires")
-                .and_then(|text| Timestamp::parse(TimestampFormat::HttpDate, &text).ok()),
+            expires: header("expires"),
             last_modified: Some(object.modified()),
             metadata: Some(
                 record

@@ -34,7 +34,7 @@ const DEPTH_MAX: usize = 16;
 /// An element whose end is still to come.
 struct Open {
     name: String,
-    text: Vec<u8>,
+    text: String,
     is_container: bool,
 }
 
@@ -44,14 +44,14 @@ fn malformed(error: impl std::fmt::Display) -> Error {
 
 impl Open {
     fn new(start: &BytesStart<'_>) -> Result<Self> {
-        let name: String = start.name().as_ref().escape_ascii().take(64).map(char::from).collect();
+        let name: String = start.name().as_ref().escape_default().take(64).collect();
         for attribute in start.attributes().with_checks(false) {
             let key = attribute.map_err(malformed)?.key;
-            if key.as_ref() != b"xmlns" && key.prefix().is_none() {
+            if key.as_ref() != "xmlns" && key.prefix().is_none() {
                 return Err(error!(MalformedXML, "{name} takes no attributes; write them as elements"));
             }
         }
-        Ok(Self { is_container: CONTAINERS.contains(&name.as_str()), name, text: Vec::new() })
+        Ok(Self { is_container: CONTAINERS.contains(&name.as_str()), name, text: String::new() })
     }
 
     fn close(self) -> Result {
@@ -59,7 +59,7 @@ impl Open {
         if self.is_container && !text.is_empty() {
             return Err(error!(MalformedXML, "{name} takes elements, and no text"));
         }
-        if NUMBERS.contains(&name) && !str::from_utf8(text).is_ok_and(|text| text.parse::<i64>().is_ok()) {
+        if NUMBERS.contains(&name) && text.parse::<i64>().is_err() {
             return Err(error!(MalformedXML, "{name} must be a whole number, in digits alone"));
         }
         Ok(())
@@ -77,7 +77,7 @@ pub fn verifier(head: &Parts, trailing: Option<Checksum>) -> Result<Verifier> {
 pub fn check(xml: &[u8]) -> Result {
     let mut reader = Reader::from_reader(xml);
     reader.config_mut().expand_empty_elements = true;
-    let mut way = vec![Open { name: "a document".to_owned(), text: Vec::new(), is_container: true }];
+    let mut way = vec![Open { name: "a document".to_owned(), text: String::new(), is_container: true }];
     while let Some(open) = way.last_mut() {
         match reader.read_event().map_err(malformed)? {
             Event::Start(start) | Event::Empty(start) => {
@@ -88,8 +88,8 @@ pub fn check(xml: &[u8]) -> Result {
                 way.push(Open::new(&start)?);
             }
             Event::End(_) | Event::Eof => way.pop().map_or(Ok(()), Open::close)?,
-            Event::Text(text) => open.text.extend_from_slice(&text),
-            Event::GeneralRef(_) => open.text.push(b'&'),
+            Event::Text(text) => open.text.push_str(&text),
+            Event::GeneralRef(_) => open.text.push('&'),
             Event::CData(_) => {
                 return Err(error!(
                     MalformedXML,

@@ -70,7 +70,7 @@ impl Progress {
 
     /// A pool that cannot be written is scrubbed all the same.
     async fn store<E: Env>(&self, vpool: &Pool<E>) {
-        let bytes = postcard::to_stdvec(self).expect("plain numbers");
+        let bytes = postcard::to_vec(self).expect("plain numbers");
         if let Err(error) = vpool.set_bookmark(BOOKMARK, &bytes).await {
             tracing::debug!(pool = %vpool.uuid(), %error, "the position of the scrubber was not stored");
         }

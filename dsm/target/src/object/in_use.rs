@@ -24,7 +24,7 @@ pub const UNSTORED_END: Defect = Defect::Named("unstored-end");
 const FLUSH_SHARED_FOR: Duration = Duration::from_millis(1);
 
 /// Uses that a request is about.
-type Uses = SmallVec<[UseOf; 1]>;
+type Uses = SmallVec<UseOf, 1>;
 
 impl<E: Env> ObjectService<E> {
     /// Begins a use, or ends some: at once, unless a transaction is about to decide over an object, or there is no room.

@@ -9,7 +9,7 @@ use daos_vos::{
     StoredExtent, Update, Value, ValueRef,
 };
 use daos_xstream::{Env, IoBuffer, rpc::Status};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::change::Failed;
 
@@ -23,7 +23,7 @@ const EMPTY_SLICES_MAX: usize = 4;
 /// Records of a request for which no memory is allocated.
 const FEW: usize = 8;
 
-type Few<T> = SmallVec<[T; FEW]>;
+type Few<T> = SmallVec<T, FEW>;
 
 #[inline]
 fn conflict(request: &ObjectRequest<'_>) -> Conflict {
@@ -36,7 +36,7 @@ pub struct Pulled {
     /// All of it, in memory; `None` if the request carries it, or if it was moved to the block tier.
     pub bytes: Option<IoBuffer>,
     /// What has been written to the block tier, by record; empty if nothing was. An extent can have several pieces.
-    pub stored: Vec<SmallVec<[StoredExtent; 1]>>,
+    pub stored: Vec<SmallVec<StoredExtent, 1>>,
 }
 
 impl Pulled {
@@ -150,11 +150,11 @@ pub async fn store_large<E: Env>(
             false => buffer.as_ref().and_then(|buffer| buffer.get(range)).map(IoBuffer::copy_of),
         };
         let mut whole = whole.ok_or(Error::Invalid("data beyond what the request brought"))?;
-        let sums: SmallVec<[Checksum; 32]> = record.checksums.iter().map(|sum| Checksum(sum.get())).collect();
+        let sums: SmallVec<Checksum, 32> = record.checksums.iter().map(|sum| Checksum(sum.get())).collect();
         // A repetition may get other pieces, which have to replace the first ones.
         let may_scatter = record.kind == RecordKind::Extent && conflict(request) == Conflict::LastWins;
         let chunks = || Checksums { chunk_bytes: request.chunk_bytes(), chunks: &sums };
-        let pieces: SmallVec<_> = loop {
+        let pieces: SmallVec<_, _> = loop {
             let (back, result) = match (record.kind, sums.as_slice()) {
                 (RecordKind::Value, [sum]) => vpool.store_value(whole, *sum).await,
                 _ => vpool.store_for(Some(request.object()), whole, record.offset, chunks()).await,
@@ -165,7 +165,7 @@ pub async fn store_large<E: Env>(
                         vpool.store_scattered(back.as_slice(), record.offset, chunks(), pieces_left);
                     Box::pin(scattered).await.and_then(|pieces| pieces.map(SmallVec::from_vec).ok_or(full))
                 }
-                result => result.map(|whole| smallvec![whole]),
+                result => result.map(|whole| SmallVec::from([whole])),
             };
             match result {
                 Err(Error::NoSpace(_)) if room().await => whole = back,
@@ -302,7 +302,7 @@ fn apply<R>(
     pulled: &Pulled,
     mut commit: impl FnMut(&Update<'_>) -> Result<R, Error>,
 ) -> Result<R, Error> {
-    let checksums: SmallVec<[Checksum; 16]> =
+    let checksums: SmallVec<Checksum, 16> =
         request.records().flat_map(|record| record.checksums.iter().map(|sum| Checksum(sum.get()))).collect();
     let mut left = checksums.as_slice();
     let mut take = |record: &RecordRef<'_>| {

@@ -306,7 +306,7 @@ async fn store<E: Env>(vpool: &Pool<E>, accounts: &RefCell<Accounts>) -> Result<
     large.retain(|(_, account)| account.seen.is_large());
     large.sort_by_key(|(_, account)| Reverse(account.seen.records));
     let large: BTreeMap<_, _> = large.into_iter().take(STORED_MAX).collect();
-    vpool.set_bookmark(BOOKMARK, &postcard::to_stdvec(&large).expect("plain numbers")).await?;
+    vpool.set_bookmark(BOOKMARK, &postcard::to_vec(&large).expect("plain numbers")).await?;
     accounts.borrow_mut().is_dirty = false;
     Ok(())
 }

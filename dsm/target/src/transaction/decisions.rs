@@ -146,7 +146,7 @@ impl<E: Env> Decisions<E> {
             check_permitted(handle, responder, Capabilities::WRITE)?;
             decision.epoch = self.shared.epoch_of_change()?;
             let (turn, place) = (own.under_way.begin(decision.epoch), free_place(own));
-            let bytes = postcard::to_stdvec(&decision).expect("decisions are plain data");
+            let bytes = postcard::to_vec(&decision).expect("decisions are plain data");
             let oldest = container.oldest_readable()?;
             let work = |tx: &mut Batch<'_, '_, '_>| {
                 let is_new = once::begin(tx, oldest, handle.uuid, call)? == Turn::New;
@@ -296,7 +296,7 @@ impl<E: Env> Decisions<E> {
             outcome?;
         }
         let rest = Decision { epoch, shares: far };
-        let bytes = postcard::to_stdvec(&rest).expect("decisions are plain data");
+        let bytes = postcard::to_vec(&rest).expect("decisions are plain data");
         let put = || {
             let oldest = container.oldest_readable()?;
             Ok(container.reserved_transaction(|tx| put_own(tx, decisions(), oldest, &place, Some(&bytes)))?)

@@ -128,7 +128,7 @@ impl<E: Env> Participant<E> {
                 return unprepared.map(|_| Answer::Busy);
             }
         }
-        let bytes = postcard::to_stdvec(&promise).expect("promises are plain data");
+        let bytes = postcard::to_vec(&promise).expect("promises are plain data");
         if let Err(refusal) = self.store_promise(own, &promise.share, &bytes).await {
             own.promised.borrow_mut().remove(&transaction);
             own.release(transaction);

@@ -192,7 +192,7 @@ impl<E: Env> Leases<E> {
         let current = record().map(|(number, _)| number);
         self.writers.borrow_mut().retain(|(other, number)| *other != holder || Some(*number) == current);
         self.host
-            .store(holder, || record().map(|record| postcard::to_stdvec(&record).expect("plain data")))
+            .store(holder, || record().map(|record| postcard::to_vec(&record).expect("plain data")))
             .await
     }
 
@@ -372,7 +372,7 @@ impl<E: Env> Gate<E> for Leases<E> {
                 self.polling.borrow_mut().remove(&holder);
             }
             match answer {
-                Ok(reply) => responder.reply(&[&postcard::to_stdvec(&reply).expect("plain data")]),
+                Ok(reply) => responder.reply(&[&postcard::to_vec(&reply).expect("plain data")]),
                 Err(refusal) => responder.fail(refusal.status, &refusal.message),
             }
         });

@@ -25,7 +25,7 @@ fn load(node: &Node) -> (usize, usize) {
 }
 
 async fn ask(handle: &ContainerHandle<SimEnv>, at: ObjectAddress, verb: Verb) -> Reply {
-    let request = postcard::to_stdvec(&Request { session: 1, verb }).expect("plain data");
+    let request = postcard::to_vec(&Request { session: 1, verb }).expect("plain data");
     postcard::from_bytes(&handle.objects().call_gate(at, &request).await.expect("an answer"))
         .expect("a reply")
 }
