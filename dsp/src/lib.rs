@@ -21,15 +21,16 @@
 pub mod accounting;
 mod attributes;
 mod directory;
-mod error;
 mod file;
-mod format;
 mod fs;
 pub mod history;
+pub mod ids;
 mod lease;
 pub mod mount;
 pub mod scan;
 mod timed;
+
+use daos_dsp_format::{self as format, error};
 
 #[doc(hidden)]
 pub use attributes::acl;
@@ -42,16 +43,18 @@ pub use directory::visited::Visited;
 pub use directory::{
     Directory, Entry,
     opened::{FilePlace, Opened},
-    path::{NAME_BYTES_MAX, PATH_BYTES_MAX, SYMLINKS_MAX},
+    path::SYMLINKS_MAX,
 };
 pub use error::{FsError, errno};
 #[doc(hidden)]
 pub use file::ASSUMED_END;
 pub use file::{APPEND_BYTES_MAX, File, gaps::Seek};
 #[doc(hidden)]
+pub use format::lease as lease_wire;
+#[doc(hidden)]
 pub use format::stored::file_of_entry;
 pub use format::{
-    ids,
+    LINKS_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX,
     inode::{Attributes, FileType, Inode, SetAttributes},
     kind::{Kind, Timestamp},
     layout::{self, FileOptions},
@@ -59,14 +62,11 @@ pub use format::{
 };
 pub use fs::{Fs, Options, Store};
 #[doc(hidden)]
-pub use lease::wire as lease_wire;
-#[doc(hidden)]
 pub use timed::{appends::BLIND_APPEND, cuts::UNSIZED_CUT, edits::BLIND_EDIT};
 #[doc(hidden)]
 pub use timed::{closing::KEPT_MARK, opening::OVERSTAYED_PROMISE, sizes::UNNOTICED_CUT};
 pub use timed::{
     edits::{Edit, Seen},
     file_locks::{FileLock, LockKind},
-    links::LINKS_MAX,
     rename::RenameMode,
 };

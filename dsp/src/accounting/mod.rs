@@ -32,14 +32,13 @@ use daos_types::{ObjectId, ObjectType};
 use daos_xstream::{Defect, Env, both, boxed};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use daos_dsp_format::Counted;
 pub use limits::{Limits, Quota};
 pub use round::{Round, RoundKind, is_own_snapshot};
 pub use watch::{Exceeded, Resource, Watch};
 
-use crate::{
-    Fs, FsError,
-    format::layout::{UNCOUNTED_BYTES, UNCOUNTED_FILE},
-};
+use crate::{Fs, FsError};
 use ledger::Ledger;
 
 /// A canary: a round that is repeated adds to the sums that its first attempt has stored.
@@ -63,38 +62,6 @@ pub enum Account {
     Group(u32),
     /// All below the folder with this [object](crate::Inode::object). Its limits move with it.
     Folder(ObjectId),
-}
-
-/// What of a file counts. No call of a mount changes it.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Counted {
-    /// It counts as a file, and with its size.
-    #[default]
-    Whole,
-    /// It counts as an empty file.
-    File,
-    /// Its size counts, as a part of another file.
-    Bytes,
-}
-
-impl Counted {
-    pub(crate) fn of_mode(mode: u32) -> Self {
-        match mode & (UNCOUNTED_BYTES | UNCOUNTED_FILE) {
-            UNCOUNTED_BYTES => Self::File,
-            UNCOUNTED_FILE => Self::Bytes,
-            _ => Self::Whole,
-        }
-    }
-
-    pub(crate) fn mode_bits(self) -> u32 {
-        match self {
-            Self::Whole => 0,
-            Self::File => UNCOUNTED_BYTES,
-            Self::Bytes => UNCOUNTED_FILE,
-        }
-    }
 }
 
 /// What an account holds.

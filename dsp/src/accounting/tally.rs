@@ -20,10 +20,11 @@ use super::{
 };
 use crate::{
     FileType, Fs, FsError, Inode,
+    directory::entry::fetch_entry,
     directory::entry::pointer_of,
     format::{
         folder::{OWN_DKEY, PARTS},
-        inode::akeys_without_data,
+        inode::{InodeInternals, akeys_without_data},
         layout::{self, akey},
         stored::{Form, Stored},
     },
@@ -157,7 +158,7 @@ impl<E: Env> Fs<Container<E>> {
     /// `None` if the entry is damaged. Such an entry counts in no state.
     async fn stored_at(&self, (document, name): &Spot, epoch: Epoch) -> Result<Option<Stored>, FsError> {
         let document = Document::open(&self.0.targets, *document)?;
-        match self.0.form().fetch(&document, epoch, name, akeys_without_data()).await {
+        match fetch_entry(self.0.form(), &document, epoch, name, akeys_without_data()).await {
             Err(FsError::Corrupt(_)) => Ok(None),
             stored => stored.map(Some),
         }
@@ -177,7 +178,7 @@ impl<E: Env> Fs<Container<E>> {
 }
 
 fn is_open(inode: &Inode) -> bool {
-    inode.writing && inode.file_type == FileType::File
+    inode.is_being_written() && inode.file_type == FileType::File
 }
 
 impl<E: Env> Tally<'_, E> {
@@ -259,7 +260,7 @@ impl<E: Env> Tally<'_, E> {
 
     /// Counts an inode for its user, its group, and the document that has its name.
     fn count(&mut self, side: Side, inode: &Inode, document: Option<ObjectId>) {
-        let sum = match (inode.file_type, inode.counted) {
+        let sum = match (inode.file_type, inode.counted()) {
             (FileType::Directory, _) => Sum { folders: 1, ..Sum::default() },
             (_, Counted::File) => Sum { files: 1, ..Sum::default() },
             (_, Counted::Bytes) => Sum { bytes: inode.size.into(), ..Sum::default() },

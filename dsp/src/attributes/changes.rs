@@ -3,6 +3,7 @@
 use crate::{
     Attributes, ExtendedAttributes, FileOptions, FsError, Inode, Kind, PATH_BYTES_MAX, Presence,
     SetAttributes, Timestamp, accounting::Counted, attributes::xattrs, error::shown, file::FILE_BYTES_MAX,
+    format::inode::InodeInternals,
 };
 
 /// The longest tick of the clock from which Linux takes the times of files, in nanoseconds.
@@ -134,7 +135,7 @@ impl Changes {
             if size > FILE_BYTES_MAX {
                 return Err(FsError::TooLarge(shown(name)));
             }
-            inode.is_dense &= size <= inode.size;
+            inode.set_dense(inode.is_dense() && size <= inode.size);
             inode.note_cut();
             // Another size is another content.
             (inode.size, inode.modified) = (size, now);
@@ -143,11 +144,11 @@ impl Changes {
         inode.uid = self.uid.unwrap_or(inode.uid);
         inode.gid = self.gid.unwrap_or(inode.gid);
         inode.options = self.options.unwrap_or(inode.options);
-        inode.extra.file_flags = self.file_flags.map_or(inode.extra.file_flags, Into::into);
-        inode.counted = self.counted.unwrap_or(inode.counted);
+        inode.set_file_flags(self.file_flags.unwrap_or(inode.file_flags()));
+        inode.set_counted(self.counted.unwrap_or(inode.counted()));
         inode.set_times(self.accessed, self.modified)?;
         if self.modified.is_some() {
-            let version = match self.size.is_some() || before.writing {
+            let version = match self.size.is_some() || before.is_being_written() {
                 false => before.content_version(),
                 // A cut that states the present needs no stamp.
                 true if before.changed < inode.modified && inode.modified <= now => inode.modified,
@@ -164,7 +165,7 @@ impl Changes {
         let inode = self.applied(name, before, now)?;
         let is_same = self.xattrs.is_empty()
             && now.abs_diff(before.changed) < TICK
-            && Inode { changed: before.changed, ..inode.clone() } == *before;
+            && inode.differs_only_in_change_time(before);
         Ok(if is_same { before.clone() } else { inode })
     }
 
@@ -185,6 +186,54 @@ impl Changes {
 mod tests {
     use super::*;
     use crate::format::layout;
+
+    const MADE: u64 = 1_700_000_000_000_000_000;
+
+    fn file() -> Inode {
+        Inode::new(Kind::File, Attributes::new(0o600, 7, 7), layout::superblock_object(), MADE)
+    }
+
+    fn with_time(inode: &Inode, time: Timestamp) -> Inode {
+        let changes = Changes { modified: Some(time), ..Changes::default() };
+        changes.applied(b"file", inode, inode.changed + 10).expect("applied")
+    }
+
+    fn written(inode: &Inode) -> Inode {
+        let mut written = inode.clone();
+        (written.modified, written.changed) = (inode.changed + 10, inode.changed + 10);
+        written
+    }
+
+    #[test]
+    fn no_time_hides_a_write() {
+        let made = Timestamp::from_nanoseconds(MADE).seconds;
+        for seconds in [made, 0, -5, 1 << 33, 1 << 40, -1 << 40] {
+            let time = Timestamp { seconds, nanoseconds: 0 };
+            let (mut inode, mut versions) = (file(), vec![MADE]);
+            for _ in 0..3 {
+                inode = with_time(&written(&inode), time);
+                assert_eq!(inode.modification_time(), time);
+                assert!(!versions.contains(&inode.content_version()), "{time:?}");
+                versions.push(inode.content_version());
+            }
+        }
+    }
+
+    #[test]
+    fn a_time_alone_keeps_the_version() {
+        let mut inode = file();
+        for nanoseconds in [5, MADE + 77, MADE, 0] {
+            inode = with_time(&inode, Timestamp::from_nanoseconds(nanoseconds));
+            assert_eq!(inode.content_version(), MADE);
+        }
+    }
+
+    #[test]
+    fn a_cut_with_the_old_time_is_a_change() {
+        let modified = Some(Timestamp::from_nanoseconds(MADE));
+        let cut = Changes { size: Some(0), modified, ..Changes::default() };
+        assert_ne!(cut.applied(b"file", &file(), MADE + 10).expect("applied").content_version(), MADE);
+    }
 
     #[test]
     fn only_a_change_without_effect_in_the_same_tick_keeps_the_time() {

@@ -1,6 +1,6 @@
 //! From a name to its inode: through the parts of a large folder, and through the pointer of a hard link.
 
-use daos_dsr::client::{Condition, Record};
+use daos_dsr::client::{Condition, Document, Fetched, Record, TargetObjects};
 use daos_types::{Epoch, ObjectId};
 
 use crate::{
@@ -30,7 +30,7 @@ impl<T: Store> Read<T> {
     /// Whether some of its bytes lie in its array.
     pub(crate) fn has_array(&self, shared: &Shared<T>) -> bool {
         self.inode.file_type == FileType::File
-            && (self.inode.writing || self.inode.size > shared.first_block())
+            && (self.inode.is_being_written() || self.inode.size > shared.first_block())
     }
 
     /// The same entry after these records were written.
@@ -51,6 +51,19 @@ impl<T: Store> Read<T> {
             None => self.stored.same(akeys),
         }
     }
+}
+
+/// Fetches these attributes of an entry, and others if that costs nothing.
+pub(crate) async fn fetch_entry<T: TargetObjects>(
+    form: Form,
+    document: &Document<T>,
+    epoch: Epoch,
+    dkey: &[u8],
+    akeys: &[&'static [u8]],
+) -> Result<Stored, FsError> {
+    let akeys = form.akeys_of(akeys);
+    let fetched = document.fetch(epoch, dkey, &akeys).await?;
+    form.entry_of(dkey, &akeys, fetched.into_iter().map(Fetched::value))
 }
 
 /// The records of an entry that points to the table of links.
@@ -96,7 +109,7 @@ impl<T: Store> Shared<T> {
             Some(_) => Box::pin(self.follow(place, (at, stored), epoch, akeys)).await?,
             None => Inode::decode(&stored)?.map(|inode| Read { inode, stored, at, pointer: None }),
         };
-        let marked = read.as_ref().filter(|read| read.inode.writing);
+        let marked = read.as_ref().filter(|read| read.inode.is_being_written());
         if let Some(open) = marked.and_then(|read| self.opened(read.inode.object)) {
             open.state.handle(Event::Exposed);
         }
@@ -126,7 +139,7 @@ impl<T: Store> Shared<T> {
     ) -> Result<Option<Read<T>>, FsError> {
         while let Some(object) = pointer_of(&entry.1) {
             let at = self.linked_place(object);
-            let stored = self.form().fetch(&at.document, epoch, &at.dkey, akeys).await?;
+            let stored = fetch_entry(self.form(), &at.document, epoch, &at.dkey, akeys).await?;
             if let Some(inode) = Inode::decode(&stored)? {
                 return Ok(Some(Read { inode, stored, at, pointer: Some(entry) }));
             }
@@ -151,7 +164,8 @@ impl<T: Store> Shared<T> {
         epoch: Epoch,
         akeys: &[&'static [u8]],
     ) -> Result<Option<(Place<T>, Stored)>, FsError> {
-        self.find_by(place, async |at| self.form().fetch(&at.document, epoch, &at.dkey, akeys).await).await
+        self.find_by(place, async |at| fetch_entry(self.form(), &at.document, epoch, &at.dkey, akeys).await)
+            .await
     }
 
     /// The same, with another way to fetch an entry. The last call of that has found it.

@@ -13,6 +13,7 @@ use crate::{
     file::FILE_BYTES_MAX,
     format::{
         folder::Touch,
+        inode::InodeInternals,
         layout::{FileOptions, akey},
     },
     fs::Store,
@@ -117,7 +118,8 @@ impl<T: Store> Directory<T> {
         }
         let (xattrs, mut inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
         // The writes that follow need no change of the entry for their mark.
-        (inode.size, inode.writing) = (size, shared.is_timed() && size > shared.first_block());
+        inode.size = size;
+        inode.set_writing(shared.is_timed() && size > shared.first_block());
         let in_use = (uses && shared.tells_uses()).then(|| shared.use_of(inode.object));
         shared.end_uses_soon();
         let at = self.insert(name, &inode, (first, &xattrs), (free, in_use.as_deref())).await?;
@@ -193,8 +195,9 @@ impl<T: Store> Directory<T> {
         }
         let mut inode = Inode::new(new.kind, Attributes { options, ..new.attributes }, object, shared.now());
         (inode.size, inode.link) = (link.as_ref().map_or(0, |link| link.len() as u64), link);
-        (inode.extra.device, inode.extra.file_flags) = (new.device.into(), new.file_flags.into());
-        inode.counted = new.counted;
+        inode.set_device(new.device);
+        inode.set_file_flags(new.file_flags);
+        inode.set_counted(new.counted);
         inode.set_times(new.accessed, new.modified)?;
         Ok(inode)
     }

@@ -2,7 +2,9 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use daos_dsr::client::{Anchor, Array, Change, Document, ObjectAddress, Page, Record, TargetObjects};
+use daos_dsr::client::{
+    Anchor, Array, Change, Document, ObjectAddress, Page, Punch, Record, Step, TargetObjects,
+};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Time, both, boxed, join_all};
 
@@ -47,6 +49,11 @@ impl<T: TargetObjects> Place<T> {
     /// The shard that has it.
     pub(crate) fn address(&self) -> Result<ObjectAddress, FsError> {
         Ok(self.document.step(&self.dkey, Vec::new(), Change::Nothing)?.at)
+    }
+
+    /// The step that removes akeys. It precedes the one that writes them again.
+    pub(crate) fn step_to_clear(&self, akeys: &'static [&'static [u8]]) -> Result<Step<'_>, FsError> {
+        Ok(self.document.step(&self.dkey, Vec::new(), Change::Remove(Punch::Akeys(&self.dkey, akeys)))?)
     }
 }
 
@@ -175,7 +182,7 @@ impl<T: Store> Directory<T> {
     /// The same, with the size that a file being written has by now. The entry `name` was asked for after the moment `asked`.
     /// [`FsError::NotFound`] if the file has lost that name meanwhile.
     pub(crate) async fn exact(&self, name: &[u8], mut inode: Inode, asked: Time) -> Result<Inode, FsError> {
-        if inode.writing {
+        if inode.is_being_written() {
             self.shared.size_at(&self.place_of(name), (&inode, asked)).await?.apply(&mut inode);
         }
         self.with_own_times(inode).await
@@ -373,7 +380,7 @@ impl<T: Store> Directory<T> {
         inode: &Inode,
     ) -> Result<(), FsError> {
         self.forget_open(name);
-        if inode.writing || inode.size > self.shared.first_block() {
+        if inode.is_being_written() || inode.size > self.shared.first_block() {
             Array::open(&self.shared.targets, inode.object)?.punch(turn.epoch()).await?;
         }
         Ok(())

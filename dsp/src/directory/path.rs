@@ -4,12 +4,10 @@ use std::collections::VecDeque;
 
 use daos_xstream::{Time, boxed};
 
-use crate::{Directory, File, FileType, FsError, Inode, error::shown, fs::Store};
+use crate::{
+    Directory, File, FileType, FsError, Inode, NAME_BYTES_MAX, PATH_BYTES_MAX, error::shown, fs::Store,
+};
 
-/// Longest name, in bytes.
-pub const NAME_BYTES_MAX: usize = 255;
-/// Longest path, and longest target of a symbolic link, in bytes.
-pub const PATH_BYTES_MAX: usize = 4095;
 /// Most symbolic links that are followed on the way to one file.
 pub const SYMLINKS_MAX: usize = 40;
 
@@ -162,7 +160,7 @@ impl<T: Store> Walked<T> {
     pub(crate) async fn stat(self, asked: Time) -> Result<Option<Inode>, FsError> {
         let Some(name) = self.name else { return self.parent.own_inode().await.map(Some) };
         let inode = self.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
-        let is_marked = inode.writing;
+        let is_marked = inode.is_being_written();
         match self.parent.exact(&name, inode, asked).await {
             Err(FsError::NotFound(_)) if is_marked => Ok(None),
             inode => inode.map(Some),

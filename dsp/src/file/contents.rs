@@ -84,14 +84,18 @@ impl<T: Store> OpenFile<T> {
         if head.len() < entry.stored.first().len() {
             steps.insert(0, entry.at.step_to_clear(&[akey::DATA])?);
         }
-        if entry.has_array(&self.shared) && (inode.writing || inode.size > end) {
+        if entry.has_array(&self.shared) && (inode.is_being_written() || inode.size > end) {
             let beyond = end.max(self.first_block())..ARRAY_BYTES_MAX;
             let Some(cut) = self.shared.steps_to_cut(self.array(), &entry, beyond, attempts).await? else {
                 return Ok(false);
             };
             steps.extend(cut);
         }
-        let change = EntryChange::of(&entry).new_first(head).cut_to(end).modified(now).marked(inode.writing);
+        let change = EntryChange::of(&entry)
+            .new_first(head)
+            .cut_to(end)
+            .modified(now)
+            .marked(inode.is_being_written());
         self.try_write(&change, steps, &[]).await.inspect(|_| self.forget_size())
     }
 }

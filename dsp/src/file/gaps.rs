@@ -141,7 +141,7 @@ impl<T: Store> OpenFile<T> {
             let size_now = entry.inode.size.max(reached);
             let size = if next.is_none() { size_after(size_now) } else { size_now };
             let (first, mut steps) = (punched(entry.stored.first(), &range), Vec::new());
-            let change = EntryChange::of(entry).modified(self.now()).marked(entry.inode.writing);
+            let change = EntryChange::of(entry).modified(self.now()).marked(entry.inode.is_being_written());
             let mut change = if size < size_now { change.cut_to(size) } else { change.size(size) };
             if first != entry.stored.first() {
                 change = change.edited_first(&first);

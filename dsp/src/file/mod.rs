@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Record};
+use daos_dsr::client::{Array, Record};
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{IoBuffer, Time, boxed, sync::Semaphore};
 
@@ -28,18 +28,15 @@ pub(crate) mod state;
 pub(crate) mod stored_bytes;
 mod writing;
 
+pub(crate) use crate::format::FILE_BYTES_MAX;
 use state::{Event, Phase, Writing};
 pub use writing::ASSUMED_END;
 pub(crate) use writing::truncate;
 
-/// Most bytes of a file.
-pub const FILE_BYTES_MAX: u64 = ARRAY_BYTES_MAX >> 1;
 /// Largest file that is read as a whole, in bytes: a file may state any size, and hold next to nothing.
 pub const WHOLE_FILE_BYTES_MAX: u64 = 1 << 30;
 /// Most bytes of an append that come together, or not at all, in a timed container. A longer one appears in parts of this size.
 pub const APPEND_BYTES_MAX: usize = 256 << 10;
-/// Most bytes that a file system may store with an entry.
-pub(crate) const FIRST_BLOCK_BYTES_MAX: u32 = 64 << 10;
 
 /// An open file. Clones, and files opened again under the same name, share their state.
 pub struct File<T>(pub(crate) Rc<OpenFile<T>>);
@@ -95,9 +92,9 @@ pub(crate) struct Content {
 
 impl Content {
     fn of<T>(entry: &Read<T>, with_first: bool) -> Self {
-        let Inode { size, writing, modified, changed, .. } = entry.inode;
+        let Inode { size, modified, changed, .. } = entry.inode;
         let first = if with_first { entry.stored.first().to_vec() } else { Vec::new() };
-        Self { size, writing, modified, changed, first }
+        Self { size, writing: entry.inode.is_being_written(), modified, changed, first }
     }
 
     fn stored_size(&self) -> StoredSize {
@@ -131,19 +128,21 @@ impl<T: Store> File<T> {
 
     /// Opens the file whose inode lies at `place`.
     pub(crate) fn at(shared: &Rc<Shared<T>>, place: Place<T>, inode: &Inode) -> Result<Self, FsError> {
-        let (key, version) =
-            ((place.document.id(), place.dkey.clone()), shared.version_of(inode.changed, inode.writing));
+        let (key, version) = (
+            (place.document.id(), place.dkey.clone()),
+            shared.version_of(inode.changed, inode.is_being_written()),
+        );
         let open = match shared.is_timed() {
             true => shared.opened(inode.object),
             false => shared.open_files.borrow().get(&key),
         };
-        if let Some(open) = open
-            .filter(|open| open.object == inode.object && open.is_of_version(inode.changed, inode.writing))
-        {
+        if let Some(open) = open.filter(|open| {
+            open.object == inode.object && open.is_of_version(inode.changed, inode.is_being_written())
+        }) {
             return Ok(Self(open));
         }
         let open = OpenFile::new(shared, inode.object, Some(place), inode.options, inode.changed)?;
-        let open = Rc::new(OpenFile { is_regular: inode.kind == Kind::File, version, ..open });
+        let open = Rc::new(OpenFile { is_regular: inode.kind() == Kind::File, version, ..open });
         match shared.is_timed() {
             true => shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open)),
             false => shared.open_files.borrow_mut().insert(key, Rc::downgrade(&open)),
@@ -160,7 +159,7 @@ impl<T: Store> File<T> {
     ) -> Result<Self, FsError> {
         let file = Self::at(shared, place, inode)?;
         // Another task may have opened it already, and be setting or clearing the mark.
-        if inode.writing {
+        if inode.is_being_written() {
             file.0.state.handle(if Rc::strong_count(&file.0) == 1 { Event::Join } else { Event::SawMark });
         }
         *file.0.in_use.borrow_mut() = in_use;
@@ -198,7 +197,7 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn stat(&self) -> Result<Inode, FsError> {
         let file = &self.0;
-        if let Some(promise) = file.promise().filter(|promise| !promise.entry.inode.writing) {
+        if let Some(promise) = file.promise().filter(|promise| !promise.entry.inode.is_being_written()) {
             return Ok(promise.entry.inode.clone());
         }
         let look = async |place: &Place<T>| {

@@ -109,11 +109,11 @@ impl<T: Store> OpenFile<T> {
         let promise = self.promise().filter(|_| offset <= FILE_BYTES_MAX - room.len() as u64)?;
         let (inode, end) = (&promise.entry.inode, offset + room.len() as u64);
         let within = inode.size.saturating_sub(offset).min(room.len() as u64);
-        let knows_end = !inode.writing || end <= inode.size;
+        let knows_end = !inode.is_being_written() || end <= inode.size;
         if !knows_end || within > 0 && !(promise.has_first && offset + within <= self.first_block()) {
             return None;
         }
-        self.note_mark(inode.writing);
+        self.note_mark(inode.is_being_written());
         let (head, rest) = room.as_mut_slice().split_at_mut(within as usize);
         copy_first(promise.entry.stored.first(), offset, head);
         rest.fill(0);

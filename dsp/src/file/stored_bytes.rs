@@ -7,6 +7,7 @@ use daos_xstream::{boxed, join_all};
 
 use crate::{
     File, FsError, Inode, Kind,
+    format::inode::InodeInternals,
     fs::{Shared, Store},
 };
 
@@ -46,8 +47,8 @@ fn windows(range: &Range<u64>, bytes: u64, count: u64) -> Vec<Range<u64>> {
 impl<T: Store> Shared<T> {
     /// The bytes that a file with this inode takes, if that is known without a request.
     pub(crate) fn known_stored_bytes(&self, inode: &Inode) -> Option<u64> {
-        match inode.kind {
-            Kind::File if inode.is_dense || inode.size <= self.first_block() => Some(rounded(inode.size)),
+        match inode.kind() {
+            Kind::File if inode.is_dense() || inode.size <= self.first_block() => Some(rounded(inode.size)),
             Kind::File => None,
             _ => Some(0),
         }

@@ -228,7 +228,7 @@ pub(crate) async fn truncate<T: Store>(
     let document: &Document<T> = &parent.document;
     let first_block = shared.first_block();
     let current = parent.completed(inode.clone()).await?.size;
-    let cuts_array = size < current && (inode.writing || current > first_block);
+    let cuts_array = size < current && (inode.is_being_written() || current > first_block);
     let stored = document.fetch(turn.epoch(), name, &[akey::DATA]).await?;
     let mut first = stored.into_iter().next().and_then(Fetched::value).unwrap_or_default();
     let bytes = size.to_le_bytes();

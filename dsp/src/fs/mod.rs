@@ -18,13 +18,13 @@ use crate::{
     Superblock,
     directory::{
         Place,
+        entry::fetch_entry,
         path::{Last, Walked, walk, walk_to_open},
     },
     error::shown,
     file::OpenFile,
     format::{
         folder::{ALIVE, NEW_FOLDER, OWN_DKEY},
-        ids::{FIRST_NUMBER, IdAllocator},
         inode::akeys_without_data,
         layout::{self, FileOptions},
         stored::Form,
@@ -34,6 +34,7 @@ use crate::{
         locks::{LockKey, Locks, Turn},
         weak_map::WeakMap,
     },
+    ids::{FIRST_NUMBER, IdAllocator},
     timed::{rename::Manner, spread::KnownParts, uses::Uses},
 };
 
@@ -285,11 +286,9 @@ impl<T: Store> Fs<T> {
         let next = values.next().flatten().and_then(|bytes| bytes.try_into().ok().map(u64::from_le_bytes));
         let next =
             next.ok_or_else(|| FsError::NotMountable("the allocator's counter is not there".to_owned()))?;
-        let root = superblock
-            .options
-            .form()
-            .fetch(&document, epoch, layout::ROOT_DKEY, akeys_without_data())
-            .await?;
+        let root =
+            fetch_entry(superblock.options.form(), &document, epoch, layout::ROOT_DKEY, akeys_without_data())
+                .await?;
         Ok(Self(Rc::new(Shared {
             root_options: Cell::new(Inode::decode(&root)?.map(|root| root.options).unwrap_or_default()),
             targets: targets.clone(),

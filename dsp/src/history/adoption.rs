@@ -49,7 +49,7 @@ impl<E: Env> Fs<Container<E>> {
         let shared = &self.0;
         let clear = async |MarkedEntry(spot): &MarkedEntry| {
             let found = shared.read(&shared.place_at(spot)?, Epoch::MAX, akeys_without_data()).await?;
-            let Some(found) = found.filter(|found| found.inode.writing) else { return Ok(()) };
+            let Some(found) = found.filter(|found| found.inode.is_being_written()) else { return Ok(()) };
             match File::at(shared, found.at, &found.inode)?.0.store_size_timed(Times::Kept, true, 0).await {
                 Err(FsError::NotFound(_)) => Ok(()),
                 stored => stored.map(drop),

@@ -19,6 +19,7 @@ use super::{Hints, Spot, is_entry, locating::Locator};
 use crate::{
     FileType, Fs, FsError, Inode,
     directory::entry::Read,
+    directory::entry::fetch_entry,
     format::{
         inode::{ALL, akeys_without_data},
         layout::{self, akey},
@@ -220,7 +221,8 @@ impl<E: Env> PathChanges<E> {
     async fn object_at(&self, state: usize, spot: &Spot) -> Result<Option<ObjectId>, FsError> {
         let (shared, epoch) = (&self.states[state].fs.0, self.states[state].epoch());
         let stored =
-            shared.form().fetch(&shared.place_at(spot)?.document, epoch, &spot.1, &[akey::OBJECT]).await?;
+            fetch_entry(shared.form(), &shared.place_at(spot)?.document, epoch, &spot.1, &[akey::OBJECT])
+                .await?;
         Ok(stored.get(akey::OBJECT).and_then(ObjectId::from_bytes))
     }
 
@@ -331,7 +333,7 @@ impl<E: Env> PathChanges<E> {
             }
         }
         let after = after.map(|read| read.inode);
-        if after.as_ref().is_some_and(|inode| inode.writing) && !new.is_empty() {
+        if after.as_ref().is_some_and(|inode| inode.is_being_written()) && !new.is_empty() {
             self.hints.set(object, new.clone());
         }
         let has_other_names =

@@ -54,7 +54,7 @@ impl<E: Env> Fs<Container<E>> {
                 Err(FsError::NotMountable(_)) if epoch != newest => break,
                 state => state?,
             };
-            let is_open = inode.as_ref().is_some_and(|inode| inode.writing);
+            let is_open = inode.as_ref().is_some_and(|inode| inode.is_being_written());
             // The data of a file that is being written changes without its entry.
             let first = match is_open {
                 true => epoch,

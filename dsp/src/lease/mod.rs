@@ -25,9 +25,8 @@ use daos_types::ObjectId;
 use daos_xstream::{Class, Clock, Env, Spawn, Time, sync::Notify};
 
 mod session;
-#[doc(hidden)]
-pub mod wire;
 
+use daos_dsp_format::lease as wire;
 use session::Session;
 pub(crate) use wire::Mode;
 use wire::{Claim, Key, LEASES_MAX, Reply, Verb};

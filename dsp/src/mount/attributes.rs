@@ -157,13 +157,13 @@ impl<E: Env> Inner<E> {
             node.0.cached.take();
         }
         let (contents, _) = self.load(node).await?;
-        if let Some(file) = node.handle().filter(|_| contents.inode.writing) {
+        if let Some(file) = node.handle().filter(|_| contents.inode.is_being_written()) {
             // The mark goes unless another client has the file open.
             file.0.note_mark(true);
             let through = self.through(node).await?;
             let _ = file.0.store_size(true).await;
             drop(through);
-            if self.load(node).await?.0.inode.writing {
+            if self.load(node).await?.0.inode.is_being_written() {
                 self.rest_from_leases(node);
             }
         }
@@ -203,7 +203,7 @@ impl<E: Env> Inner<E> {
                 .stored
                 .iter()
                 .chain([before])
-                .any(|known| known.inode.writing || known.inode.size > first_block);
+                .any(|known| known.inode.is_being_written() || known.inode.size > first_block);
             if changes.size.is_some_and(|size| {
                 has_array || size > first_block || node.0.data.state.has_writes_in_flight()
             }) {
@@ -278,7 +278,7 @@ impl<E: Env> Inner<E> {
             times.apply(&mut inode);
             links = count;
             leases.push(lease);
-        } else if inode.writing {
+        } else if inode.is_being_written() {
             let array = Array::open(&self.shared.targets, inode.object)?;
             let again = async || Ok(StoredSize::of(&self.contents(node).await?.0.inode));
             self.shared
@@ -297,7 +297,7 @@ impl<E: Env> Inner<E> {
             Some(leases) => leases.iter().map(|lease| lease.promise(now)).min().unwrap_or(now),
             None => now,
         };
-        let data_version = (!inode.writing).then(|| inode.changed ^ inode.size.rotate_left(40));
+        let data_version = (!inode.is_being_written()).then(|| inode.changed ^ inode.size.rotate_left(40));
         Ok(Seen { inode, links, stored_bytes, until: until.min(believed), data_version })
     }
 

@@ -41,7 +41,7 @@ impl<E: Env> Mount<E> {
         let found = loop {
             let asked = inner.env.clock().recent();
             let Some((node, known)) = inner.find(parent, name).await? else { break None };
-            let is_marked = known.0.inode.writing;
+            let is_marked = known.0.inode.is_being_written();
             match inner.seen(&node, known, asked).await {
                 // It has lost its name while its size was asked for.
                 Err(FsError::NotFound(_)) if is_marked => {}
@@ -222,7 +222,7 @@ impl<E: Env> Inner<E> {
             folder.directory.borrow().handed_on().set(read.inode.options);
         }
         // The data of a file that others write changes without its entry.
-        let is_stable = !read.inode.writing && !is_moving;
+        let is_stable = !read.inode.is_being_written() && !is_moving;
         let lease =
             self.leases.covering(read.at.document.id(), Some(&read.at.dkey), stamp).filter(|_| is_stable);
         node.0.cached.replace(lease.clone().map(|lease| Cached::new(lease, contents.clone(), true)));

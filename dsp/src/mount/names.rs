@@ -398,7 +398,7 @@ impl<E: Env> Inner<E> {
         let (shared, inode, naming) = (&self.shared, &contents.inode, self.begin_naming(parent, name).await?);
         let in_use = opens.then(|| shared.use_of(inode.object));
         shared.end_uses_soon();
-        let own_lease = match inode.kind {
+        let own_lease = match inode.kind() {
             Kind::Directory => self.lease_of_new(parent, name, inode, Mode::Read).await?,
             _ => None,
         };
@@ -419,7 +419,7 @@ impl<E: Env> Inner<E> {
         if opens {
             self.note_open(&node, File::made(shared, at, inode, in_use)?);
         }
-        naming.succeed(Name::Of(inode.object), touch, i32::from(inode.kind == Kind::Directory));
+        naming.succeed(Name::Of(inode.object), touch, i32::from(inode.kind() == Kind::Directory));
         Ok(node)
     }
 
@@ -431,7 +431,7 @@ impl<E: Env> Inner<E> {
         opens: bool,
     ) -> Result<Option<Node<E>>, FsError> {
         let (folder, inode) = (parent.folder()?, &contents.inode);
-        let is_folder = inode.kind == Kind::Directory;
+        let is_folder = inode.kind() == Kind::Directory;
         let is_direct = || is_folder && !self.may_gather_folder() || opens && self.are_uses_refused.get();
         // A `mkdir` is a transaction of two vpools.
         let room = room_beside_inode(contents, 0) + if is_folder { self.node_room() } else { 0 };

@@ -25,7 +25,7 @@ impl<E: Env> Mount<E> {
 
     /// In a received container: the [version](Node::version) of a file that was just seen.
     pub fn version_of(&self, seen: &Seen) -> Option<u64> {
-        self.0.shared.version_of(seen.inode.changed, seen.inode.writing)
+        self.0.shared.version_of(seen.inode.changed, seen.inode.is_being_written())
     }
 
     /// Closes a file once.
@@ -90,7 +90,7 @@ impl<E: Env> Inner<E> {
         let at = node.0.at.borrow().clone();
         let file = match node
             .handle()
-            .filter(|file| file.0.is_of_version(known.0.inode.changed, known.0.inode.writing))
+            .filter(|file| file.0.is_of_version(known.0.inode.changed, known.0.inode.is_being_written()))
         {
             Some(file) => {
                 file.0.reopen_at(at);

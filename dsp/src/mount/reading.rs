@@ -11,7 +11,7 @@ use super::{
     read_ahead::{Plan, expire},
     storing::Reach,
 };
-use crate::{File, FsError, Seek, file::FILE_BYTES_MAX, lease::Mode};
+use crate::{File, FsError, Seek, file::FILE_BYTES_MAX, format::inode::InodeInternals, lease::Mode};
 
 impl<E: Env> Mount<E> {
     /// Reads up to `length` bytes of an open file, and fewer at its end.
@@ -41,7 +41,7 @@ impl<E: Env> Mount<E> {
     #[boxed]
     pub async fn seek(&self, node: &Node<E>, from: u64, wanted: Seek) -> Result<Option<u64>, FsError> {
         let known = node.under(Mode::Read, self.0.now(), |cached| cached.now.inode.clone());
-        match known.filter(|inode| inode.is_dense) {
+        match known.filter(|inode| inode.is_dense()) {
             Some(inode) if from >= inode.size => Ok(None),
             Some(inode) => Ok(Some(if wanted == Seek::Data { from } else { inode.size })),
             None => self.0.handle_to_read(node).await?.seek(from, wanted).await,

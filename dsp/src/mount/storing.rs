@@ -28,7 +28,7 @@ use crate::{
     directory::making::beside,
     error::shown,
     file::state::{Action, Event, Proof},
-    format::{layout::akey, shrinking::shrunk},
+    format::{inode::InodeInternals, layout::akey, shrinking::shrunk},
     lease::Lease,
 };
 
@@ -188,10 +188,14 @@ impl<E: Env> Inner<E> {
             data.in_flight
                 .replace(extents.iter().map(|(start, bytes)| *start..start + bytes.len() as u64).collect());
             let (marking, mut marked) = (data.state.begin(Event::Mark), Ok(()));
-            if stored.as_ref().is_none_or(|stored| !stored.inode.writing || stored.first != now.first) {
+            if stored
+                .as_ref()
+                .is_none_or(|stored| !stored.inode.is_being_written() || stored.first != now.first)
+            {
                 let mut entry = now.clone();
                 entry.inode.size = stored.map_or(0, |stored| stored.inode.size).max(now.first.len() as u64);
-                (entry.inode.writing, entry.inode.is_dense) = (true, false);
+                entry.inode.set_writing(true);
+                entry.inode.set_dense(false);
                 marked = self.put_entry(node, entry).await;
             }
             marking.end(if marked.is_ok() { Event::Marked(Some(Proof::WriteLease)) } else { Event::Failed });
@@ -206,21 +210,23 @@ impl<E: Env> Inner<E> {
             now = newest;
         }
         let is_readable = |stored: &Contents| {
-            stored.first == now.first && (stored.inode.writing || stored.inode.size == now.inode.size)
+            stored.first == now.first
+                && (stored.inode.is_being_written() || stored.inode.size == now.inode.size)
         };
         if reach <= Reach::Data && stored.as_ref().is_some_and(is_readable) {
             return Ok(());
         }
         let closing = (reach >= Reach::Tidy && is_quiet).then(|| data.state.begin(Event::Close));
         let unmarks = closing.as_ref().is_some_and(|closing| closing.action != Action::KeepMark);
-        now.inode.writing = !unmarks && stored.as_ref().is_some_and(|stored| stored.inode.writing);
-        now.inode.is_dense &= !now.inode.writing;
-        if now.inode.writing && now.inode.modified != now.inode.changed {
+        let is_marked = !unmarks && stored.as_ref().is_some_and(|stored| stored.inode.is_being_written());
+        now.inode.set_writing(is_marked);
+        now.inode.set_dense(now.inode.is_dense() && !is_marked);
+        if is_marked && now.inode.modified != now.inode.changed {
             // If this mount dies, the time at which its data was stored must not replace one that a program has set.
             now.inode.mark_changed(self.shared.now());
         }
         debug_assert_eq!(
-            now.inode.writing,
+            now.inode.is_being_written(),
             data.state.holds_mark(),
             "the state of a file contradicts its entry"
         );
@@ -277,7 +283,7 @@ impl<E: Env> Inner<E> {
         };
         let encoded = entry.inode.encode();
         let mut records = encoded.all().to_vec();
-        records.retain(|(akey, _)| *akey != akey::EXTRA || entry.inode.extra != before.inode.extra);
+        records.retain(|(akey, _)| *akey != akey::EXTRA || !entry.inode.has_same_extra(&before.inode));
         records.extend(entry.inode.link.as_deref().map(|target| (akey::LINK, target)));
         records.extend((entry.first != before.first).then_some((akey::DATA, &entry.first[..])));
         records.extend((entry.xattrs != before.xattrs).then_some((akey::XATTRS, &entry.xattrs[..])));

@@ -23,6 +23,7 @@ use crate::{
         state::{Action, Event},
         stored_bytes::rounded,
     },
+    format::inode::InodeInternals,
 };
 
 /// Wakes those who wait for the end of a write, when it is dropped.
@@ -140,7 +141,7 @@ impl<E: Env> Inner<E> {
         node.with_cached(|Cached { now: contents, stored_bytes, .. }| {
             let inode = &mut contents.inode;
             let known = self.shared.known_stored_bytes(inode);
-            inode.is_dense = known.is_some() && range.start <= inode.size.max(first_block);
+            inode.set_dense(known.is_some() && range.start <= inode.size.max(first_block));
             inode.size = inode.size.max(range.end);
             // Too much if the write has replaced data. The last close has it measured again.
             *stored_bytes = known

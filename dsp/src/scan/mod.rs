@@ -353,8 +353,9 @@ impl<E: Env> Scan<E> {
     /// Completes the attributes of the candidates, and returns those that match.
     async fn matches(&mut self) -> Result<Vec<Found>, FsError> {
         let (mut candidates, root) = (std::mem::take(&mut self.candidates), self.fs.root());
-        let is_inexact =
-            |inode: &Inode| inode.writing || self.has_folder_times && inode.file_type == FileType::Directory;
+        let is_inexact = |inode: &Inode| {
+            inode.is_being_written() || self.has_folder_times && inode.file_type == FileType::Directory
+        };
         let inexact = candidates.iter_mut().filter(|(found, _)| is_inexact(&found.inode));
         in_batches(inexact, async |(found, _)| {
             found.inode = root.completed(found.inode.clone()).await?;

@@ -100,7 +100,7 @@ impl FromStr for NamePattern {
 impl ScanOptions {
     /// The conditions that every entry answers by itself.
     pub(super) fn admits_entry(&self, name: &[u8], inode: &Inode) -> bool {
-        self.kind.is_none_or(|kind| kind == inode.kind)
+        self.kind.is_none_or(|kind| kind == inode.kind())
             && self.uid.is_none_or(|uid| uid == inode.uid)
             && self.gid.is_none_or(|gid| gid == inode.gid)
             && self.name.as_ref().is_none_or(|pattern| pattern.0.matches(&String::from_utf8_lossy(name)))

@@ -29,7 +29,7 @@ use crate::{
     directory::entry::Read,
     format::{
         folder::{NameChange, Touch, subfolder},
-        inode::{akeys_without_data, records_of},
+        inode::{InodeInternals, akeys_without_data, records_of},
         layout::akey,
     },
     timed::{in_use::is_in_use, is_not_empty, is_outdated, transaction::Transaction},
@@ -250,7 +250,7 @@ impl<E: Env> Purge<E> {
         if now != *expected && !shared.targets.has_defect(BLIND_PURGE) {
             return Ok(Err(Purged::Changed));
         }
-        if now.writing {
+        if now.is_being_written() {
             return match self.end_abandoned_write(&entry, now).await {
                 // It is in use, has changed, or the pool is full. None of these may end the purge.
                 Err(FsError::Storage(error)) if error.nothing_changed() || is_outdated(&error) => {
@@ -271,7 +271,8 @@ impl<E: Env> Purge<E> {
             entry.inode.size.max(Array::open(&shared.targets, inode.object)?.size(Epoch::MAX).await?);
         inode.set_times(None, Some(Timestamp::from_nanoseconds(shared.now())))?;
         inode.mark_changed(shared.now());
-        (inode.writing, inode.is_dense) = (false, false);
+        inode.set_writing(false);
+        inode.set_dense(false);
         let fields = inode.fields_unlike(&entry.inode);
         let (same, written) = entry.stored.change(akeys_without_data(), &records_of(&fields));
         let mut transaction = Transaction::new(&arena);

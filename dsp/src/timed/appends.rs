@@ -77,10 +77,11 @@ impl<T: Store> OpenFile<T> {
             // A stale size must not refuse the append.
             let entry = self
                 .basis(|inode| {
-                    (knows_end || !inode.writing) && inode.size + data.len() as u64 <= FILE_BYTES_MAX
+                    (knows_end || !inode.is_being_written())
+                        && inode.size + data.len() as u64 <= FILE_BYTES_MAX
                 })
                 .await?;
-            let offset = match entry.inode.writing && !std::mem::take(&mut knows_end) {
+            let offset = match entry.inode.is_being_written() && !std::mem::take(&mut knows_end) {
                 true => entry.inode.size.max(self.array().size(Epoch::MAX).await?),
                 false => entry.inode.size,
             };
@@ -105,7 +106,7 @@ impl<T: Store> OpenFile<T> {
                 [] => Vec::new(),
                 _ => self.array().steps_to_write(offset + head.len() as u64, tail).await?,
             };
-            if entry.inode.writing && !self.targets().has_defect(BLIND_APPEND) {
+            if entry.inode.is_being_written() && !self.targets().has_defect(BLIND_APPEND) {
                 steps.iter_mut().for_each(|step| step.conditions.push(Condition::EndsBy(offset)));
             }
             if self.try_write(&change, steps, &[]).await? {

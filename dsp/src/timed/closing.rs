@@ -79,7 +79,7 @@ impl<T: Store> OpenFile<T> {
 
     fn entry_under(&self, proof: Proof) -> Option<(Rc<Read<T>>, u64)> {
         let Proof::EntryUnread { end } = proof else { return None };
-        let entry = self.remembered.entry().filter(|entry| entry.inode.writing)?;
+        let entry = self.remembered.entry().filter(|entry| entry.inode.is_being_written())?;
         let size = entry.inode.size.max(end);
         Some((entry, size))
     }
@@ -158,14 +158,14 @@ impl<T: Store> OpenFile<T> {
         while changed || ends {
             let entry = self.entry().await?;
             let inode = &entry.inode;
-            if changed && !inode.writing {
+            if changed && !inode.is_being_written() {
                 // A rollback has taken the mark away, or a crash has forgotten a use of release 0.4.0.
                 self.use_to_write().await?;
                 self.try_write(&EntryChange::of(&entry).marked(true).changed(self.now()), Vec::new(), &[])
                     .await?;
                 continue;
             }
-            ends &= inode.writing && !self.targets().has_defect(KEPT_MARK);
+            ends &= inode.is_being_written() && !self.targets().has_defect(KEPT_MARK);
             let alone = match ends && refusals < REFUSALS_MAX {
                 true => match self.shared.check_alone(self.object(), user).await {
                     Err(FsError::Storage(error)) if is_in_use(&error) => None,
@@ -178,7 +178,7 @@ impl<T: Store> OpenFile<T> {
             let has_later_time = *first_seen.get_or_insert(inode.changed) != inode.changed
                 && self.time_of_writes(inode.modified) == inode.modified;
             if !ends && (!changed || has_later_time) {
-                return Ok(!inode.writing);
+                return Ok(!inode.is_being_written());
             }
             let stored = match alone {
                 Some(step) => {

@@ -89,7 +89,7 @@ impl<T: Store> Shared<T> {
     ) -> Result<Option<Read<T>>, FsError> {
         let (before, at) = (&entry.inode, &entry.at);
         // A writer whose use was forgotten leaves bytes beyond the size. They do not make the file longer.
-        let size = if before.writing { end } else { end.min(before.size) };
+        let size = if before.is_being_written() { end } else { end.min(before.size) };
         let size = if self.targets.has_defect(UNSIZED_CUT) { before.size } else { size };
         let after =
             Changes { size: Some(size), ..Changes::default() }.applied(&at.dkey, before, self.now())?;
@@ -104,7 +104,7 @@ impl<T: Store> Shared<T> {
             }
             committed => committed?,
         }
-        let state = |inode: &Inode| (inode.object, inode.size, inode.changed, inode.writing);
+        let state = |inode: &Inode| (inode.object, inode.size, inode.changed, inode.is_being_written());
         Ok(self
             .read(at, Epoch::MAX, akeys_without_data())
             .await?

@@ -19,7 +19,7 @@ use crate::{
     file::FILE_BYTES_MAX,
     format::{
         folder::{NameChange, OWN_DKEY, PARTS, Touch, alive, subfolder},
-        inode::{ALL, akeys_without_data, records_of},
+        inode::{ALL, InodeInternals, akeys_without_data, records_of},
         layout::akey,
     },
     fs::{Shared, Store},
@@ -288,11 +288,9 @@ impl<T: Store> Attempt<'_, T> {
                         shown(&to.name)
                     )));
                 }
-                let inode = Inode {
-                    size: new.size_min.max(data.len() as u64),
-                    is_dense: new.size_min <= data.len() as u64,
-                    ..to.directory.new_inode_with(&to.name, new, reserved).await?
-                };
+                let mut inode = to.directory.new_inode_with(&to.name, new, reserved).await?;
+                inode.size = new.size_min.max(data.len() as u64);
+                inode.set_dense(new.size_min <= data.len() as u64);
                 let (first, rest) = data.split_at(data.len().min(shared.first_block() as usize));
                 if !rest.is_empty() {
                     let array = Array::open(&shared.targets, inode.object)?;
@@ -312,7 +310,8 @@ impl<T: Store> Attempt<'_, T> {
                         shown(&from.name)
                     )));
                 };
-                let inode = Inode { writing: false, ..changes.applied(&from.name, &entry.inode, self.now)? };
+                let mut inode = changes.applied(&from.name, &entry.inode, self.now)?;
+                inode.set_writing(false);
                 let array = Array::open(&shared.targets, inode.object)?;
                 let reached = match self.sole.filter(|(object, _)| *object == inode.object) {
                     Some((_, reached)) => reached,

@@ -18,6 +18,7 @@ use daos_types::ObjectId;
 use crate::{
     FsError,
     directory::entry::Read,
+    format::inode::InodeInternals,
     fs::{Shared, Store},
     timed::transaction::Transaction,
 };
@@ -36,10 +37,10 @@ impl<T: Store> Shared<T> {
         if !has_array && array.is_never_widened() {
             return Ok(());
         }
-        let end = if inode.writing { ARRAY_BYTES_MAX } else { inode.size };
+        let end = if inode.is_being_written() { ARRAY_BYTES_MAX } else { inode.size };
         if let Some(walk) = array.removal_by_walk(end) {
             // Asking for a width would cost each small file a request.
-            if has_array || inode.was_wide {
+            if has_array || inode.was_wide() {
                 let removal = [walk.step()];
                 transaction.add(&self.step_for_users(
                     inode.object,

@@ -13,7 +13,7 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::boxed;
 
 use crate::{
-    Directory, File, FileType, Fs, FsError, Inode, Kind, NewEntry,
+    Directory, File, FileType, Fs, FsError, Inode, Kind, LINKS_MAX, NewEntry,
     attributes::xattrs,
     directory::{
         Place,
@@ -29,9 +29,6 @@ use crate::{
     fs::{Shared, Store},
     timed::{attempts::Attempts, in_use::is_in_use, is_outdated, transaction::Transaction},
 };
-
-/// Most names of one file.
-pub const LINKS_MAX: u32 = 65_000;
 
 fn check_timed<T: Store>(shared: &Shared<T>) -> Result<(), FsError> {
     shared.check_writable()?;

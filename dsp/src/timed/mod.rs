@@ -17,6 +17,7 @@ use daos_xstream::rpc::Status;
 use crate::{
     Changes, Directory, FileType, FsError, Inode,
     directory::Place,
+    directory::entry::fetch_entry,
     error::shown,
     format::{
         folder::{ALIVE, NEW_FOLDER, NameChange, OWN_DKEY, PARTS, Touch, UP, alive, subfolder, up_to},
@@ -40,6 +41,7 @@ pub(crate) mod cuts;
 pub(crate) mod edits;
 pub(crate) mod entry_change;
 pub(crate) mod file_locks;
+mod folders;
 mod freeing;
 pub(crate) mod in_use;
 pub(crate) mod links;
@@ -110,7 +112,8 @@ impl<T: Store> Directory<T> {
     pub(crate) async fn place_to_add(&self, name: &[u8]) -> Result<Place<T>, FsError> {
         let Some(parts) = self.shared.known_parts(self.object()) else { return Ok(self.place_of(name)) };
         if parts.old_names().may_have(&self.document, name).await? {
-            let own = self.shared.form().fetch(&self.document, Epoch::MAX, name, &[akey::MODE]).await?;
+            let own =
+                fetch_entry(self.shared.form(), &self.document, Epoch::MAX, name, &[akey::MODE]).await?;
             if own.get(akey::MODE).is_some() {
                 return Err(FsError::Exists(shown(name)));
             }
@@ -296,7 +299,7 @@ impl<T: Store> Shared<T> {
         // The cut of a marked file reads the entry, so that nobody counts as its sole writer any more.
         let mut remembered = object
             .and_then(|object| self.opened(object)?.remembered.entry())
-            .filter(|entry| is_cut && !entry.inode.writing);
+            .filter(|entry| is_cut && !entry.inode.is_being_written());
         let (mut attempts, mut is_first) = (Attempts::default(), true);
         loop {
             let is_remembered = remembered.is_some();
@@ -304,7 +307,7 @@ impl<T: Store> Shared<T> {
                 Some(entry) => entry,
                 None => Rc::new(self.read_existing(place, object, Epoch::MAX, akeys).await?),
             };
-            let before = match entry.inode.writing && changes.size.is_none() {
+            let before = match entry.inode.is_being_written() && changes.size.is_none() {
                 true => Box::pin(self.with_time_of_writes(&entry.inode)).await?,
                 false => entry.inode.clone(),
             };
@@ -340,7 +343,7 @@ impl<T: Store> Shared<T> {
                 self.opened(after.object).inspect(|open| open.forget_size());
                 let array = Array::open(&self.targets, after.object)?;
                 let beyond = size.max(self.first_block())..ARRAY_BYTES_MAX;
-                let narrow = match std::mem::take(&mut is_first) && !entry.inode.writing {
+                let narrow = match std::mem::take(&mut is_first) && !entry.inode.is_being_written() {
                     true => array.steps_to_punch_narrow(beyond.clone(), entry.inode.size).await?,
                     false => None,
                 };
@@ -372,7 +375,10 @@ impl<T: Store> Shared<T> {
                         changes.modified.inspect(|_| open.is_unchanged());
                     }
                     // The cut counts as the newest write of a marked file, so a chosen time is set again after it.
-                    if after.writing && changes.size.is_some() && after.modified.abs_diff(now) > PRESENT_NS {
+                    if after.is_being_written()
+                        && changes.size.is_some()
+                        && after.modified.abs_diff(now) > PRESENT_NS
+                    {
                         let time = Changes { modified: changes.modified, ..Changes::default() };
                         return Box::pin(self.change_timed(place, Some(after.object), &time, now)).await;
                     }

@@ -20,7 +20,10 @@ use daos_xstream::{Defect, Time, boxed};
 
 use crate::{
     Directory, File, FsError, Inode,
-    directory::{Place, entry::Read},
+    directory::{
+        Place,
+        entry::{Read, fetch_entry},
+    },
     error::shown,
     file::OpenFile,
     format::{inode::AKEYS, layout::akey, stored::Stored},
@@ -131,7 +134,7 @@ impl<T: Store> Shared<T> {
         let used = unadopted.and_then(|unadopted| unadopted.turns_out(opened.used));
         let stored = match opened.values {
             Some(values) => form.entry_of(&at.dkey, &stored_akeys, values)?,
-            None => form.fetch(&at.document, Epoch::MAX, &at.dkey, akeys).await?,
+            None => fetch_entry(form, &at.document, Epoch::MAX, &at.dkey, akeys).await?,
         };
         Ok((stored, Grant { open, used, promised_until: opened.promised_until }))
     }

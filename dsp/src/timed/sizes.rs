@@ -36,7 +36,7 @@ pub(crate) struct StoredSize {
 
 impl StoredSize {
     pub(crate) fn of(inode: &Inode) -> Self {
-        Self { size: inode.size, changed: inode.changed, is_marked: inode.writing }
+        Self { size: inode.size, changed: inode.changed, is_marked: inode.is_being_written() }
     }
 }
 
@@ -120,7 +120,9 @@ impl<T: Store> Shared<T> {
         loop {
             let asked = self.targets.moment();
             let mut found = self.read(place, self.read_epoch(), akeys).await?;
-            if let Some(inode) = found.as_mut().map(|found| &mut found.inode).filter(|inode| inode.writing) {
+            if let Some(inode) =
+                found.as_mut().map(|found| &mut found.inode).filter(|inode| inode.is_being_written())
+            {
                 match self.size_at(place, (inode, asked)).await {
                     Err(FsError::NotFound(_)) => continue,
                     reached => reached?.apply(inode),

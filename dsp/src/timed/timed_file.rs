@@ -62,7 +62,7 @@ impl<T: Store> OpenFile<T> {
         let entry = self.entry().await?;
         let mut first = entry.stored.first().to_vec();
         let mut inode = entry.inode.clone();
-        if inode.writing {
+        if inode.is_being_written() {
             let again = async || Ok(StoredSize::of(&self.entry().await?.inode));
             self.shared
                 .size_of_marked(self.array(), (StoredSize::of(&inode), asked), again)
@@ -94,7 +94,7 @@ impl<T: Store> OpenFile<T> {
     /// Makes a change that sets the mark. If nobody else has set it, this handle becomes the sole writer. The caller has the turn to mark.
     async fn try_mark(&self, change: EntryChange<'_, T>) -> Result<bool, FsError> {
         // A handle that has written and finds no mark may have left bytes beyond the stored size.
-        let arms = !change.entry.inode.writing && !self.may_have_written();
+        let arms = !change.entry.inode.is_being_written() && !self.may_have_written();
         let sole: &[u16] = if arms { &[flags::ARMS] } else { &[] };
         let marking = self.state.begin(Event::Mark);
         if !self.try_write(&change.marked(true), Vec::new(), sole).await? {
@@ -136,14 +136,14 @@ impl<T: Store> OpenFile<T> {
     /// Sets the mark, or joins those who have set it. The caller has the turn to mark.
     pub(crate) async fn mark_timed(&self) -> Result<(), FsError> {
         self.use_to_write().await?;
-        let mut seems_marked = self.remembered.entry().is_some_and(|entry| entry.inode.writing);
+        let mut seems_marked = self.remembered.entry().is_some_and(|entry| entry.inode.is_being_written());
         while !self.state.holds_mark() {
             if let Some(in_use) = self.unstored_use().filter(|_| seems_marked) {
                 in_use.store(&self.shared).await?;
             }
             let is_stored = self.unstored_use().is_none();
-            let found = self.basis(|inode| !inode.writing).await?;
-            seems_marked = found.inode.writing;
+            let found = self.basis(|inode| !inode.is_being_written()).await?;
+            seems_marked = found.inode.is_being_written();
             if !seems_marked {
                 // Caches that never see the mark tell by the time that the data has changed.
                 self.try_mark(EntryChange::of(&found).modified(self.now())).await?;

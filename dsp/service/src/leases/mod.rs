@@ -12,9 +12,9 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 use daos_dsm::{access::Capabilities, alias::alias_of, rpc::object::Open};
 use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
 use daos_dsm_target::{Access, Gate, GateHost, GateRecord, Gates, Handle};
-use daos_dsp::{
+use daos_dsp_format::{
     NAME_BYTES_MAX,
-    lease_wire::{Claim, Key, Mode, POLL, Reply, Request, Verb},
+    lease::{Claim, Key, Mode, POLL, Reply, Request, Verb},
 };
 use daos_xstream::{
     Bug, Class, Clock, Defect, Env, Rng, Spawn, Time,

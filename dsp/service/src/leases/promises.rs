@@ -18,7 +18,7 @@ use std::{
 };
 
 use daos_dsm::rpc::object::{Open, PROMISE_TERM};
-use daos_dsp::lease_wire::Key;
+use daos_dsp_format::lease::Key;
 use daos_xstream::Time;
 use uuid::Uuid;
 

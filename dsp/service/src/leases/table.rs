@@ -18,7 +18,7 @@ use std::{
 };
 
 use daos_dsm_target::Access;
-use daos_dsp::lease_wire::{Claim, Key, LEASES_MAX, Mode, Reply, TERM};
+use daos_dsp_format::lease::{Claim, Key, LEASES_MAX, Mode, Reply, TERM};
 use daos_xstream::Time;
 use uuid::Uuid;
 

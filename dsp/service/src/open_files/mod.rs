@@ -109,7 +109,7 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
     }
 
     fn file_of<'a>(&self, entry: &mut dyn Iterator<Item = (&'a [u8], &'a [u8])>) -> Option<FileOfEntry> {
-        daos_dsp::file_of_entry(entry)
+        daos_dsp_format::stored::file_of_entry(entry)
     }
 
     fn open(&self, handle: &Handle<E>, user: u64, object: Option<ObjectId>) -> Option<ObjectId> {

@@ -1,4 +1,4 @@
-use daos_dsp::layout::directory_object;
+use daos_dsp_format::layout::directory_object;
 use daos_dsr::class::S1;
 
 use super::*;

@@ -7,22 +7,21 @@
 use std::ops::Range;
 
 use daos_dsm::rpc::object::FileOfEntry;
-use daos_dsr::client::{Condition, Document, Fetched, Record, TargetObjects};
-use daos_types::Epoch;
+use daos_dsr::client::{Condition, Record};
 
 use crate::{
     FsError, Kind,
     error::shown,
-    format::{
-        inode::ALL,
-        layout::{akey, number_and_home},
-    },
+    inode::ALL,
+    layout::{akey, number_and_home},
 };
 
 /// One of both ways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub enum Form {
+    /// Each attribute has a record of its own.
     Apart,
+    /// The attributes share the record of [`akey::ATTRIBUTES`].
     Packed,
 }
 
@@ -41,27 +40,32 @@ const FIELDS: [(&[u8], Range<usize>); 9] = [
 const FIELDS_BYTES: usize = 72;
 
 /// Whether it has a record of its own in both forms.
+#[inline]
 fn is_apart(akey: &[u8]) -> bool {
     akey == akey::DATA || akey == akey::XATTRS || akey == akey::EXTRA
 }
 
+#[inline]
 fn field(akey: &[u8]) -> Range<usize> {
     let found = FIELDS.into_iter().find(|(known, _)| *known == akey);
     found.expect("an attribute of fixed length").1
 }
 
 /// An attribute, if this record has it in either form.
+#[inline]
 fn attribute_in<'a>(wanted: &[u8], akey: &[u8], value: &'a [u8]) -> Option<&'a [u8]> {
     if akey == akey::ATTRIBUTES { value.get(field(wanted)) } else { (akey == wanted).then_some(value) }
 }
 
 /// The object of an entry, if this record has it.
-pub(crate) fn object_in(akey: &[u8], value: &[u8]) -> Option<daos_types::ObjectId> {
+#[inline]
+pub fn object_in(akey: &[u8], value: &[u8]) -> Option<daos_types::ObjectId> {
     daos_types::ObjectId::from_bytes(attribute_in(akey::OBJECT, akey, value)?)
 }
 
 /// The flags of an entry, if this record has them.
-pub(crate) fn flags_in(akey: &[u8], value: &[u8]) -> Option<u32> {
+#[inline]
+pub fn flags_in(akey: &[u8], value: &[u8]) -> Option<u32> {
     attribute_in(akey::FLAGS, akey, value)?.try_into().ok().map(u32::from_le_bytes)
 }
 
@@ -79,6 +83,7 @@ pub fn file_of_entry<'a>(records: impl Iterator<Item = (&'a [u8], &'a [u8])>) ->
 
 impl Form {
     /// The akey that every entry has.
+    #[inline]
     fn mark(self) -> &'static [u8] {
         match self {
             Self::Apart => akey::MODE,
@@ -87,25 +92,13 @@ impl Form {
     }
 
     /// The condition that there is no entry.
-    pub(crate) fn absent(self) -> Condition<'static> {
+    #[inline]
+    pub fn absent(self) -> Condition<'static> {
         Condition::Free(self.mark())
     }
 
-    /// Fetches these attributes of an entry, and others if that costs nothing.
-    pub(crate) async fn fetch<T: TargetObjects>(
-        self,
-        document: &Document<T>,
-        epoch: Epoch,
-        dkey: &[u8],
-        akeys: &[&'static [u8]],
-    ) -> Result<Stored, FsError> {
-        let akeys = self.akeys_of(akeys);
-        let fetched = document.fetch(epoch, dkey, &akeys).await?;
-        self.entry_of(dkey, &akeys, fetched.into_iter().map(Fetched::value))
-    }
-
     /// The akeys that hold these attributes.
-    pub(crate) fn akeys_of(self, akeys: &[&'static [u8]]) -> Vec<&'static [u8]> {
+    pub fn akeys_of(self, akeys: &[&'static [u8]]) -> Vec<&'static [u8]> {
         match self {
             Self::Apart => akeys.to_vec(),
             Self::Packed => [akey::ATTRIBUTES]
@@ -116,7 +109,7 @@ impl Form {
     }
 
     /// The entry that has these values in those akeys.
-    pub(crate) fn entry_of(
+    pub fn entry_of(
         self,
         dkey: &[u8],
         akeys: &[&'static [u8]],
@@ -127,7 +120,8 @@ impl Form {
     }
 
     /// The attributes of a new entry, as they are written.
-    pub(crate) fn new_entry<'a>(self, attributes: &[Record<'a>]) -> Written<'a> {
+    #[inline]
+    pub fn new_entry<'a>(self, attributes: &[Record<'a>]) -> Written<'a> {
         self.change(&[0; FIELDS_BYTES], attributes)
     }
 
@@ -151,28 +145,31 @@ impl Form {
 }
 
 /// Attributes to write.
-pub(crate) struct Written<'a> {
+pub struct Written<'a> {
     packed: Option<Vec<u8>>,
     apart: Vec<Record<'a>>,
 }
 
 impl Written<'_> {
     /// The records to write.
-    pub(crate) fn records(&self) -> Vec<Record<'_>> {
+    #[inline]
+    pub fn records(&self) -> Vec<Record<'_>> {
         let packed = self.packed.as_deref().map(|value| (akey::ATTRIBUTES, value));
         packed.into_iter().chain(self.apart.iter().copied()).collect()
     }
 }
 
 /// What was read of an entry.
-pub(crate) struct Stored {
+pub struct Stored {
     form: Form,
     /// Those that are there.
     records: Vec<(&'static [u8], Vec<u8>)>,
 }
 
 impl Stored {
-    pub(crate) fn new(form: Form, records: Vec<(&'static [u8], Vec<u8>)>) -> Result<Self, String> {
+    /// An entry with these records. Fails if its packed attributes are too short.
+    #[inline]
+    pub fn new(form: Form, records: Vec<(&'static [u8], Vec<u8>)>) -> Result<Self, String> {
         let stored = Self { form, records };
         match stored.record(akey::ATTRIBUTES) {
             Some(packed) if packed.len() < FIELDS_BYTES => {
@@ -183,16 +180,18 @@ impl Stored {
     }
 
     /// An entry of which only the record of [`akey::ATTRIBUTES`] is known; `None` if that is too short.
-    pub(crate) fn packed(attributes: Vec<u8>) -> Option<Self> {
+    #[inline]
+    pub fn packed(attributes: Vec<u8>) -> Option<Self> {
         Self::new(Form::Packed, vec![(akey::ATTRIBUTES, attributes)]).ok()
     }
 
+    #[inline]
     fn record(&self, akey: &[u8]) -> Option<&[u8]> {
         self.records.iter().find(|(known, _)| *known == akey).map(|(_, value)| value.as_slice())
     }
 
     /// The value of an attribute that was asked for.
-    pub(crate) fn get(&self, akey: &[u8]) -> Option<&[u8]> {
+    pub fn get(&self, akey: &[u8]) -> Option<&[u8]> {
         match (self.form, akey) {
             (Form::Apart, _) => self.record(akey),
             (_, akey) if is_apart(akey) => self.record(akey),
@@ -204,17 +203,19 @@ impl Stored {
     }
 
     /// The bytes that are stored with the entry.
-    pub(crate) fn first(&self) -> &[u8] {
+    #[inline]
+    pub fn first(&self) -> &[u8] {
         self.record(akey::DATA).unwrap_or_default()
     }
 
     /// The record of extended attributes; empty if there are none.
-    pub(crate) fn xattrs(&self) -> &[u8] {
+    #[inline]
+    pub fn xattrs(&self) -> &[u8] {
         self.record(akey::XATTRS).unwrap_or_default()
     }
 
     /// What must hold for these attributes to be as they were read.
-    pub(crate) fn same(&self, akeys: &[&'static [u8]]) -> Vec<Condition<'_>> {
+    pub fn same(&self, akeys: &[&'static [u8]]) -> Vec<Condition<'_>> {
         let stored = |akey: &&'static [u8]| match self.form {
             Form::Packed if !is_apart(akey) => akey::ATTRIBUTES,
             _ => *akey,
@@ -233,12 +234,13 @@ impl Stored {
     }
 
     /// All of it, to be written elsewhere.
-    pub(crate) fn records(&self) -> Vec<Record<'_>> {
+    #[inline]
+    pub fn records(&self) -> Vec<Record<'_>> {
         self.records.iter().map(|(akey, value)| (*akey, value.as_slice())).collect()
     }
 
     /// The same with another time of the last change.
-    pub(crate) fn changed_at(&self, time: &[u8; 8]) -> Self {
+    pub fn changed_at(&self, time: &[u8; 8]) -> Self {
         let mut records = self.records.clone();
         for (akey, value) in &mut records {
             match *akey {
@@ -251,12 +253,13 @@ impl Stored {
     }
 
     /// A new entry with these attributes, as it would be read.
-    pub(crate) fn written(form: Form, attributes: &[Record<'_>]) -> Self {
+    #[inline]
+    pub fn written(form: Form, attributes: &[Record<'_>]) -> Self {
         Self { form, records: Vec::new() }.after(&form.new_entry(attributes).records())
     }
 
     /// The same entry after these records were written.
-    pub(crate) fn after(&self, written: &[Record<'_>]) -> Self {
+    pub fn after(&self, written: &[Record<'_>]) -> Self {
         let record = |akey| {
             let new = written.iter().rfind(|(known, _)| *known == akey).map(|(_, value)| *value);
             Some((akey, new.or_else(|| self.record(akey))?.to_vec()))
@@ -269,7 +272,7 @@ impl Stored {
 
     /// A change of attributes that was built upon what `same` of them were: what must hold, and what to write. Attributes that
     /// share a record with a changed one are written with it, so they must be the same, too.
-    pub(crate) fn change<'a>(
+    pub fn change<'a>(
         &self,
         same: &[&'static [u8]],
         changed: &[Record<'a>],
@@ -284,7 +287,7 @@ impl Stored {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{FileOptions, FileType, Inode};
+    use crate::{FileType, Inode, layout::FileOptions};
 
     fn inode(link: Option<Vec<u8>>) -> Inode {
         Inode {
@@ -297,13 +300,13 @@ mod tests {
             modified: 5,
             changed: 6,
             options: FileOptions::default(),
-            object: crate::format::layout::file_object(daos_dsr::class::SX, 7, 8),
+            object: crate::layout::file_object(daos_dsr::class::SX, 7, 8),
             writing: false,
             kind: if link.is_some() { crate::Kind::Symlink } else { crate::Kind::File },
             is_dense: false,
             was_wide: false,
-            counted: crate::accounting::Counted::Whole,
-            extra: crate::format::extra::Extra::default(),
+            counted: crate::Counted::Whole,
+            extra: crate::extra::Extra::default(),
             link,
         }
     }

@@ -2,7 +2,8 @@
 
 use crate::FileType;
 
-pub(crate) const TYPE_MASK: u32 = 0o170_000;
+/// The bits of `st_mode` that hold the kind.
+pub const TYPE_MASK: u32 = 0o170_000;
 
 /// What an entry is. [`FileType`] shows the last four as empty files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,6 +39,7 @@ impl Kind {
     }
 
     /// The kind that an `st_mode` names.
+    #[inline]
     pub fn of_mode(mode: u32) -> Option<Self> {
         use Kind::{BlockDevice, CharDevice, Directory, Fifo, File, Socket, Symlink};
         [File, Directory, Symlink, Fifo, Socket, CharDevice, BlockDevice]
@@ -45,6 +47,7 @@ impl Kind {
             .find(|kind| kind.mode_bits() == mode & TYPE_MASK)
     }
 
+    #[inline]
     pub(crate) fn file_type(self) -> FileType {
         match self {
             Self::Directory => FileType::Directory,
@@ -67,12 +70,14 @@ pub struct Timestamp {
 
 impl Timestamp {
     /// The moment that a time field of [`Inode`](crate::Inode) names: nanoseconds since 1970, in two's complement.
+    #[inline]
     pub fn from_nanoseconds(nanoseconds: u64) -> Self {
         let signed = nanoseconds.cast_signed();
         Self { seconds: signed.div_euclid(NANOSECONDS), nanoseconds: signed.rem_euclid(NANOSECONDS) as u32 }
     }
 
     /// The same the other way round. Moments before 1678 and after 2262 are clamped.
+    #[inline]
     pub fn to_nanoseconds(self) -> u64 {
         let exact = i128::from(self.seconds) * i128::from(NANOSECONDS) + i128::from(self.nanoseconds);
         (exact.clamp(i64::MIN.into(), i64::MAX.into()) as i64).cast_unsigned()

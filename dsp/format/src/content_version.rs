@@ -8,12 +8,13 @@
 //! * Two states of a file have the same version only if they have the same bytes, or one of them is being written.
 //! * A client that knows no stamps ignores one, and removes it when it sets the time. So it can end a version, and never brings back a stamped one.
 
-use crate::{Inode, Kind, Timestamp, format::extra::WideTime};
+use crate::{Inode, Kind, Timestamp, extra::WideTime};
 
 /// The bits of a version that a stamp holds.
 const VERSION_MASK: u64 = (1 << 62) - 1;
 
 /// Ties a stamp to one time of modification.
+#[inline]
 fn check_of(modified: u64) -> u32 {
     (modified.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33) as u32
 }
@@ -21,6 +22,7 @@ fn check_of(modified: u64) -> u32 {
 impl Inode {
     /// Changes with each change of a regular file's bytes, also if its time of modification is put back. Other changes leave it,
     /// unless that time lies before 1678 or after 2262. While the file [is being written](Self::is_being_written), its bytes change without it.
+    #[inline]
     pub fn content_version(&self) -> u64 {
         match self.extra.modified.stamp() {
             _ if !self.has_room_for_stamp() => self.changed,
@@ -29,19 +31,23 @@ impl Inode {
         }
     }
 
-    /// The [version](Self::content_version) of a file to which an [`Edit`](crate::Edit) gives its bytes and this time of modification.
+    /// The [version](Self::content_version) of a file to which an `Edit` gives its bytes and this time of modification.
+    #[inline]
     pub fn first_content_version(modified: Timestamp) -> u64 {
         !modified.to_nanoseconds() & VERSION_MASK
     }
 
     /// A stamp takes the place of a [`WideTime`], and reads as one beyond the last time of the entry's own field.
+    #[inline]
     fn has_room_for_stamp(&self) -> bool {
         self.modified != i64::MAX.cast_unsigned()
             && self.modification_time() == Timestamp::from_nanoseconds(self.modified)
     }
 
     /// To be called after the time of modification was set.
-    pub(crate) fn set_content_version(&mut self, version: u64) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_content_version(&mut self, version: u64) {
         if self.kind == Kind::File && self.has_room_for_stamp() {
             self.extra.modified = match version == self.modified {
                 true => WideTime::default(),
@@ -51,7 +57,9 @@ impl Inode {
     }
 
     /// Saves the record of a stamp, for a file of which no client has seen an earlier state.
-    pub(crate) fn drop_stamp(&mut self) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn drop_stamp(&mut self) {
         self.set_content_version(self.modified);
     }
 }
@@ -59,53 +67,8 @@ impl Inode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Attributes, Changes, format::layout};
 
     const MADE: u64 = 1_700_000_000_000_000_000;
-
-    fn file() -> Inode {
-        Inode::new(Kind::File, Attributes::new(0o600, 7, 7), layout::superblock_object(), MADE)
-    }
-
-    fn with_time(inode: &Inode, time: Timestamp) -> Inode {
-        let changes = Changes { modified: Some(time), ..Changes::default() };
-        changes.applied(b"file", inode, inode.changed + 10).expect("applied")
-    }
-
-    fn written(inode: &Inode) -> Inode {
-        Inode { modified: inode.changed + 10, changed: inode.changed + 10, ..inode.clone() }
-    }
-
-    #[test]
-    fn no_time_hides_a_write() {
-        let made = Timestamp::from_nanoseconds(MADE).seconds;
-        for seconds in [made, 0, -5, 1 << 33, 1 << 40, -1 << 40] {
-            let time = Timestamp { seconds, nanoseconds: 0 };
-            let (mut inode, mut versions) = (file(), vec![MADE]);
-            for _ in 0..3 {
-                inode = with_time(&written(&inode), time);
-                assert_eq!(inode.modification_time(), time);
-                assert!(!versions.contains(&inode.content_version()), "{time:?}");
-                versions.push(inode.content_version());
-            }
-        }
-    }
-
-    #[test]
-    fn a_time_alone_keeps_the_version() {
-        let mut inode = file();
-        for nanoseconds in [5, MADE + 77, MADE, 0] {
-            inode = with_time(&inode, Timestamp::from_nanoseconds(nanoseconds));
-            assert_eq!(inode.content_version(), MADE);
-        }
-    }
-
-    #[test]
-    fn a_cut_with_the_old_time_is_a_change() {
-        let modified = Some(Timestamp::from_nanoseconds(MADE));
-        let cut = Changes { size: Some(0), modified, ..Changes::default() };
-        assert_ne!(cut.applied(b"file", &file(), MADE + 10).expect("applied").content_version(), MADE);
-    }
 
     /// All releases decode a wide time in this way.
     #[test]

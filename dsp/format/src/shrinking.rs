@@ -2,16 +2,16 @@
 //!
 //! A quota lets every transaction pass that removes something. So in a timed container the old record is removed first.
 
-use daos_dsr::client::{Change, Punch, Record, Step, TargetObjects};
+use daos_dsr::client::Record;
 
-use crate::{FsError, directory::Place, format::layout::akey};
+use crate::layout::akey;
 
 /// The records that can be long.
 static LONG: [&[u8]; 2] = [akey::DATA, akey::XATTRS];
 
 /// An akey among `records` that gets shorter, if the entry does as a whole. `before` are its first block and its extended attributes.
 /// `None` also if nothing is left of them to be written.
-pub(crate) fn shrunk(before: [&[u8]; 2], records: &[Record<'_>]) -> Option<&'static [&'static [u8]]> {
+pub fn shrunk(before: [&[u8]; 2], records: &[Record<'_>]) -> Option<&'static [&'static [u8]]> {
     let (mut old_bytes, mut new_bytes, mut shorter) = (0, 0, None);
     for (akey, old) in LONG.iter().zip(before) {
         if let Some((_, new)) = records.iter().find(|(written, _)| written == akey) {
@@ -20,11 +20,4 @@ pub(crate) fn shrunk(before: [&[u8]; 2], records: &[Record<'_>]) -> Option<&'sta
         }
     }
     shorter.filter(|_| (1..old_bytes).contains(&new_bytes))
-}
-
-impl<T: TargetObjects> Place<T> {
-    /// The step that removes akeys. It precedes the one that writes them again.
-    pub(crate) fn step_to_clear(&self, akeys: &'static [&'static [u8]]) -> Result<Step<'_>, FsError> {
-        Ok(self.document.step(&self.dkey, Vec::new(), Change::Remove(Punch::Akeys(&self.dkey, akeys)))?)
-    }
 }

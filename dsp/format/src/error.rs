@@ -127,6 +127,7 @@ pub enum FsError {
 }
 
 impl From<DsrError> for FsError {
+    #[inline]
     fn from(error: DsrError) -> Self {
         match error {
             DsrError::HalfDone(what) => Self::HalfDone(what),
@@ -138,7 +139,8 @@ impl From<DsrError> for FsError {
 
 impl FsError {
     /// The error of a write at `offset` that has stored its first `written` bytes.
-    pub(crate) fn after_prefix(self, written: usize, offset: u64) -> Self {
+    #[doc(hidden)]
+    pub fn after_prefix(self, written: usize, offset: u64) -> Self {
         match self {
             Self::Storage(DsrError::Target { status, message, .. }) if written > 0 => {
                 let message = format!(
@@ -185,6 +187,6 @@ impl FsError {
 }
 
 /// A name for messages, which end up on terminals.
-pub(crate) fn shown(name: &[u8]) -> String {
+pub fn shown(name: &[u8]) -> String {
     escape_bytes(name)
 }

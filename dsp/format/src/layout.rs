@@ -63,21 +63,26 @@ pub(crate) const UNCOUNTED_FILE: u32 = 1 << 17;
 /// Another: the file was cut, and its array may have stored a width before.
 pub(crate) const WAS_WIDE: u32 = 1 << 18;
 /// The type in the mode of an entry that points to the table of links. No file has it.
-pub(crate) const POINTER_MODE: u32 = 0o160_000;
+#[doc(hidden)]
+pub const POINTER_MODE: u32 = 0o160_000;
 
 /// In the number of a file's ID: the bits from [`HOME_SHIFT`] on are the ordinal of its home.
 const HAS_HOME: u64 = 1 << 63;
 const HOME_SHIFT: u32 = 40;
 
 /// The number for the ID of a file whose *home* is the vpool at `ordinal`: the one that knows its uses. That is where its entry is made.
-pub(crate) fn number_with_home(number: u64, ordinal: u32) -> u64 {
+#[doc(hidden)]
+#[inline]
+pub fn number_with_home(number: u64, ordinal: u32) -> u64 {
     let home = u64::from(ordinal) << HOME_SHIFT;
     let fits = number >> HOME_SHIFT == 0 && u64::from(ordinal) < HAS_HOME >> HOME_SHIFT;
     if fits { HAS_HOME | home | number } else { number }
 }
 
 /// The number that an object was given, and its home. Without one, the first shard of a file's array knows its uses.
-pub(crate) fn number_and_home(object: ObjectId) -> (u64, Option<u32>) {
+#[doc(hidden)]
+#[inline]
+pub fn number_and_home(object: ObjectId) -> (u64, Option<u32>) {
     match object.to_parts() {
         (_, _, number) if number & HAS_HOME == 0 => (number, None),
         (_, _, number) => (number % (1 << HOME_SHIFT), Some(((number ^ HAS_HOME) >> HOME_SHIFT) as u32)),
@@ -85,6 +90,7 @@ pub(crate) fn number_and_home(object: ObjectId) -> (u64, Option<u32>) {
 }
 
 /// The [number](crate::Inode::number) of the file or folder with this object.
+#[inline]
 pub fn inode_number(object: ObjectId) -> u64 {
     let ((_, stamp, _), (number, _)) = (object.to_parts(), number_and_home(object));
     // Numbers of one mount differ; those of different mounts are kept apart by the stamp.
@@ -92,7 +98,9 @@ pub fn inode_number(object: ObjectId) -> u64 {
 }
 
 /// Whether a document holds the entries of a directory.
-pub(crate) fn is_folder(document: ObjectId) -> bool {
+#[doc(hidden)]
+#[inline]
+pub fn is_folder(document: ObjectId) -> bool {
     !matches!(document.to_parts(), (_, 0, 0 | 2..))
 }
 
@@ -113,7 +121,9 @@ impl FileOptions {
     const CLASS_SHIFT: u32 = 16;
 
     /// What the flags of an entry say. Bits 2 to 7 are the threshold. The second byte is the logarithm of the chunk's size, and the upper half is the class.
-    pub(crate) fn of_flags(flags: u32) -> Self {
+    #[doc(hidden)]
+    #[inline]
+    pub fn of_flags(flags: u32) -> Self {
         let (chunk, class) = (flags >> Self::CHUNK_SHIFT & 0xff, (flags >> Self::CLASS_SHIFT) as u16);
         Self {
             class: (class != 0).then_some(ObjectClass(class)),
@@ -123,7 +133,9 @@ impl FileOptions {
     }
 
     /// The flags that say it.
-    pub(crate) fn to_flags(self) -> u32 {
+    #[doc(hidden)]
+    #[inline]
+    pub fn to_flags(self) -> u32 {
         let class = self.class.map_or(0, |class| u32::from(class.0));
         let (chunk, threshold) = (self.chunk_bytes.map_or(0, u32::trailing_zeros), self.threshold.to_bits());
         class << Self::CLASS_SHIFT
@@ -133,6 +145,7 @@ impl FileOptions {
 
     /// The same, with the other's where this one says nothing.
     #[must_use]
+    #[inline]
     pub fn or(self, other: Self) -> Self {
         Self {
             class: self.class.or(other.class),
@@ -148,46 +161,57 @@ pub const SUPERBLOCK_DKEY: &[u8] = b"superblock";
 pub const ROOT_DKEY: &[u8] = b"root";
 
 /// Object of the superblock: its class is fixed, since nothing says another yet.
+#[inline]
 pub fn superblock_object() -> ObjectId {
     directory_object(daos_dsr::class::S1, 0, 0)
 }
 
 /// Object of the root directory.
+#[inline]
 pub fn root_object(class: ObjectClass) -> ObjectId {
     directory_object(class, 0, 1)
 }
 
 /// Document of files that were removed while somebody had them open.
+#[inline]
 pub fn orphans_object(class: ObjectClass) -> ObjectId {
     directory_object(class, 0, 2)
 }
 
 /// Document of the locks of all files: dkey = object ID of the file.
+#[inline]
 pub fn locks_object(class: ObjectClass) -> ObjectId {
     daos_dsr::class::object_id(ObjectType::Document, daos_dsr::class::fixed(class), (0, 0, 6))
 }
 
 /// Document of the inodes that have had a second name: dkey = object ID of the file, as text.
+#[inline]
 pub fn links_object(class: ObjectClass) -> ObjectId {
     directory_object(daos_dsr::class::fixed(class), 0, 7)
 }
 
 /// Document of the limits of users, groups and folders.
-pub(crate) fn limits_object() -> ObjectId {
+#[doc(hidden)]
+#[inline]
+pub fn limits_object() -> ObjectId {
     directory_object(daos_dsr::class::S1, 0, 3)
 }
 
 /// Document of their sums. It has one shard, so that one vpool decides each change.
-pub(crate) fn sums_object() -> ObjectId {
+#[doc(hidden)]
+#[inline]
+pub fn sums_object() -> ObjectId {
     directory_object(daos_dsr::class::S1, 0, 8)
 }
 
 /// Object of a directory.
+#[inline]
 pub fn directory_object(class: ObjectClass, stamp: u64, number: u64) -> ObjectId {
     ObjectId::new(ObjectType::Document, KeyOrder::Lexical, KeyOrder::Lexical, class, (0, stamp, number))
 }
 
 /// Object of a file's bytes beyond the first block.
+#[inline]
 pub fn file_object(class: ObjectClass, stamp: u64, number: u64) -> ObjectId {
     ObjectId::new(ObjectType::Array, KeyOrder::Hashed, KeyOrder::Hashed, class, (0, stamp, number))
 }

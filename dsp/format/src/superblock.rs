@@ -7,14 +7,14 @@ use zerocopy::{
     little_endian::{U16, U32, U64},
 };
 
-use crate::{FsError, file::FIRST_BLOCK_BYTES_MAX, format::stored::Form};
+use crate::{FsError, limits::FIRST_BLOCK_BYTES_MAX, stored::Form};
 
 /// akey: the record below.
-pub(crate) const PARAMETERS: &[u8] = b"parameters";
+pub const PARAMETERS: &[u8] = b"parameters";
 /// akey: first object number that was given to nobody, 8 bytes.
-pub(crate) const NEXT_NUMBER: &[u8] = b"next";
+pub const NEXT_NUMBER: &[u8] = b"next";
 /// akey: if it has a value, new files get the dynamic form of the file class. File systems stored by releases up to 0.3.0 lack it.
-pub(crate) const DYNAMIC: &[u8] = b"dynamic";
+pub const DYNAMIC: &[u8] = b"dynamic";
 
 const MAGIC: [u8; 8] = *b"DAOS-DSP";
 const VERSION: u16 = 1;
@@ -52,7 +52,7 @@ pub struct FormatOptions {
     /// Class of directories.
     pub directory_class: ObjectClass,
     /// Class of files' arrays. If it is [`UNSET`], a new file system takes [what suits its pool](daos_dsr::class::usual_for_files).
-    /// In a timed container its files then get the [dynamic form](crate::Fs::file_class) of that class.
+    /// In a timed container its files then get the dynamic form (`Fs::file_class`) of that class.
     pub file_class: ObjectClass,
     /// The size from which files get parity instead of copies, if their class has some.
     pub threshold: Threshold,
@@ -85,12 +85,15 @@ pub struct Superblock {
 
 impl FormatOptions {
     /// How the attributes of entries are stored.
-    pub(crate) fn form(&self) -> Form {
+    #[doc(hidden)]
+    #[inline]
+    pub fn form(&self) -> Form {
         if self.packed_attributes { Form::Packed } else { Form::Apart }
     }
 
     /// Refuses what cannot be.
-    pub(crate) fn check(&self) -> Result<(), FsError> {
+    #[doc(hidden)]
+    pub fn check(&self) -> Result<(), FsError> {
         for (class, object_type) in
             [(self.directory_class, ObjectType::Document), (self.file_class, ObjectType::Array)]
         {
@@ -114,11 +117,13 @@ impl FormatOptions {
 
 impl Superblock {
     /// Whether a valid record has the feature [`HOMES_AND_LINKS`].
-    pub(crate) fn has_homes(bytes: &[u8]) -> bool {
+    #[doc(hidden)]
+    pub fn has_homes(bytes: &[u8]) -> bool {
         Stored::read_from_bytes(bytes).is_ok_and(|stored| stored.features.get() & HOMES_AND_LINKS != 0)
     }
 
-    pub(crate) fn encode(&self, has_homes: bool) -> Vec<u8> {
+    #[doc(hidden)]
+    pub fn encode(&self, has_homes: bool) -> Vec<u8> {
         let feature = |is_used: bool, feature: u64| if is_used { feature } else { 0 };
         let mut stored = Stored {
             magic: MAGIC,
@@ -138,7 +143,8 @@ impl Superblock {
         stored.as_bytes().to_vec()
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, FsError> {
+    #[doc(hidden)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, FsError> {
         let no = |why: &str| FsError::NotMountable(why.to_owned());
         let (stored, _) = Stored::read_from_prefix(bytes).map_err(|_| no("the superblock is too short"))?;
         if stored.magic != MAGIC {

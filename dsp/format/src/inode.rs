@@ -5,15 +5,11 @@ use daos_types::{ObjectId, ObjectType};
 use zerocopy::{FromBytes, IntoBytes};
 
 use crate::{
-    FsError, Kind, Timestamp,
-    accounting::Counted,
+    Counted, FILE_BYTES_MAX, FsError, Kind, Timestamp,
     error::shown,
-    file::FILE_BYTES_MAX,
-    format::{
-        extra::{Extra, WideTime},
-        layout::{self, DENSE, FileOptions, WAS_WIDE, WRITING, akey},
-        stored::Stored,
-    },
+    extra::{Extra, WideTime},
+    layout::{self, DENSE, FileOptions, WAS_WIDE, WRITING, akey},
+    stored::Stored,
 };
 
 /// What an entry is.
@@ -29,6 +25,7 @@ pub enum FileType {
 
 impl FileType {
     /// Its bits in `st_mode`.
+    #[inline]
     pub fn mode_bits(self) -> u32 {
         match self {
             Self::File => Kind::File,
@@ -58,6 +55,7 @@ pub struct Attributes {
 
 impl Attributes {
     /// These permissions, owner and group, and the time of the call.
+    #[inline]
     pub fn new(permissions: u32, uid: u32, gid: u32) -> Self {
         let options = FileOptions::default();
         Self { permissions, uid, gid, accessed: None, modified: None, options }
@@ -120,7 +118,7 @@ pub struct Inode {
 }
 
 /// What an entry may have.
-pub(crate) const ALL: [&[u8]; 13] = [
+pub const ALL: [&[u8]; 13] = [
     akey::MODE,
     akey::UID,
     akey::GID,
@@ -137,23 +135,28 @@ pub(crate) const ALL: [&[u8]; 13] = [
 ];
 
 /// Attributes and first block.
-pub(crate) const AKEYS: &[&[u8]] = ALL.split_at(12).0;
+pub const AKEYS: &[&[u8]] = ALL.split_at(12).0;
 
 /// The akeys without the first block.
-pub(crate) fn akeys_without_data() -> &'static [&'static [u8]] {
+#[inline]
+pub fn akeys_without_data() -> &'static [&'static [u8]] {
     &AKEYS[..11]
 }
 
 /// Records that own their values.
-pub(crate) type Fields = Vec<(&'static [u8], Vec<u8>)>;
+pub type Fields = Vec<(&'static [u8], Vec<u8>)>;
 
-pub(crate) fn records_of(fields: &Fields) -> Vec<Record<'_>> {
+/// Borrows the fields as records.
+#[inline]
+pub fn records_of(fields: &Fields) -> Vec<Record<'_>> {
     fields.iter().map(|(akey, value)| (*akey, &value[..])).collect()
 }
 
 impl Inode {
     /// A new inode of this kind, without bytes.
-    pub(crate) fn new(kind: Kind, attributes: Attributes, object: ObjectId, now: u64) -> Self {
+    #[doc(hidden)]
+    #[inline]
+    pub fn new(kind: Kind, attributes: Attributes, object: ObjectId, now: u64) -> Self {
         Self {
             file_type: kind.file_type(),
             permissions: attributes.permissions & 0o7777,
@@ -176,46 +179,55 @@ impl Inode {
     }
 
     /// What it is. Unlike `file_type`, this tells pipes, sockets and devices from regular files.
+    #[inline]
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
     /// The number of a device, as in `st_rdev`.
+    #[inline]
     pub fn device(&self) -> u64 {
         self.extra.device.get()
     }
 
     /// The flags that `chattr` sets, as in `FS_IOC_GETFLAGS`. A mount enforces them, and this library does not.
+    #[inline]
     pub fn file_flags(&self) -> u32 {
         self.extra.file_flags.get()
     }
 
     /// Whether somebody may be writing the file. Its bytes then change without its times.
+    #[inline]
     pub fn is_being_written(&self) -> bool {
         self.writing
     }
 
-    /// How many names it has. For a directory see [`Directory::links`](crate::Directory::links).
+    /// How many names it has. For a directory see `Directory::links`.
+    #[inline]
     pub fn links(&self) -> u32 {
         self.extra.links.get().max(1)
     }
 
     /// The last access, in any year.
+    #[inline]
     pub fn access_time(&self) -> Timestamp {
         self.extra.accessed.with(self.accessed)
     }
 
     /// The last change of the data, in any year.
+    #[inline]
     pub fn modification_time(&self) -> Timestamp {
         self.extra.modified.with(self.modified)
     }
 
     /// The last change of the attributes.
+    #[inline]
     pub fn change_time(&self) -> Timestamp {
         Timestamp::from_nanoseconds(self.changed)
     }
 
-    pub(crate) fn set_times(
+    #[doc(hidden)]
+    pub fn set_times(
         &mut self,
         accessed: Option<Timestamp>,
         modified: Option<Timestamp>,
@@ -232,33 +244,42 @@ impl Inode {
         Ok(())
     }
 
-    pub(crate) fn is_in_table(&self) -> bool {
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_in_table(&self) -> bool {
         self.extra.links.get() > 0
     }
 
     /// The same with another count of names, changed at `now`.
-    pub(crate) fn with_links(&self, links: u32, now: u64) -> Self {
+    #[doc(hidden)]
+    #[inline]
+    pub fn with_links(&self, links: u32, now: u64) -> Self {
         let mut inode = Self { extra: Extra { links: links.into(), ..self.extra }, ..self.clone() };
         inode.changed = self.change_of_name(now);
         inode
     }
 
     /// The time of change after a rename or link at `now`. That of a marked file hardly moves, or it would hide the time of its writes.
-    pub(crate) fn change_of_name(&self, now: u64) -> u64 {
+    pub fn change_of_name(&self, now: u64) -> u64 {
         self.next_change(if self.writing { 0 } else { now })
     }
 
     /// Each change gets a later `changed`, whichever client's clock it has. Caches rely on that.
-    pub(crate) fn mark_changed(&mut self, now: u64) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn mark_changed(&mut self, now: u64) {
         self.changed = self.next_change(now);
     }
 
-    pub(crate) fn next_change(&self, now: u64) -> u64 {
+    #[doc(hidden)]
+    #[inline]
+    pub fn next_change(&self, now: u64) -> u64 {
         now.max(self.changed.saturating_add(1))
     }
 
     /// Refuses what has no bytes to change.
-    pub(crate) fn check_regular(&self, name: &[u8]) -> Result<(), FsError> {
+    #[doc(hidden)]
+    pub fn check_regular(&self, name: &[u8]) -> Result<(), FsError> {
         match self.kind {
             Kind::File => Ok(()),
             Kind::Directory => Err(FsError::IsADirectory(shown(name))),
@@ -268,17 +289,20 @@ impl Inode {
     }
 
     /// The `st_mode` of it.
+    #[inline]
     pub fn mode(&self) -> u32 {
         self.file_type.mode_bits() | self.permissions
     }
 
     /// A number that is the same as long as it lives, and different from that of others.
+    #[inline]
     pub fn number(&self) -> u64 {
         layout::inode_number(self.object)
     }
 
     /// What the attributes say; `None` if there is no entry.
-    pub(crate) fn decode(stored: &Stored) -> Result<Option<Self>, FsError> {
+    #[doc(hidden)]
+    pub fn decode(stored: &Stored) -> Result<Option<Self>, FsError> {
         let corrupt = |what: &str| FsError::Corrupt(format!("stored attribute {what} makes no sense"));
         let number_32 = |akey: &[u8], name: &str| {
             let bytes = stored.get(akey).map(<[u8; 4]>::try_from).transpose().map_err(|_| corrupt(name))?;
@@ -329,14 +353,17 @@ impl Inode {
     }
 
     /// The records that make this of `before`.
-    pub(crate) fn fields_unlike(&self, before: &Self) -> Fields {
+    #[doc(hidden)]
+    pub fn fields_unlike(&self, before: &Self) -> Fields {
         let (after, before) = (self.encode(), before.encode());
         let differing = after.all().into_iter().zip(before.all()).filter(|(after, before)| after != before);
         differing.map(|((akey, value), _)| (akey, value.to_vec())).collect()
     }
 
     /// To be called before a cut: the size tells no more afterwards whether the array has widened.
-    pub(crate) fn note_cut(&mut self) {
+    #[doc(hidden)]
+    #[inline]
+    pub fn note_cut(&mut self) {
         /// No array widens before this offset.
         const NARROW_BYTES: u64 = 1 << 20;
         let class = self.object.class();
@@ -344,7 +371,8 @@ impl Inode {
     }
 
     /// The records that store it.
-    pub(crate) fn encode(&self) -> EncodedInode {
+    #[doc(hidden)]
+    pub fn encode(&self) -> EncodedInode {
         let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
         EncodedInode {
             mode: (flag(self.was_wide, WAS_WIDE)
@@ -365,8 +393,84 @@ impl Inode {
     }
 }
 
+/// Access to the private fields of an [`Inode`], for `daos_dsp`. It is a trait so that applications, which cannot import it, cannot set them.
+pub trait InodeInternals {
+    /// Whether the file is known to have no holes.
+    fn is_dense(&self) -> bool;
+    /// Whether the array may have a stored width, however small the file is.
+    fn was_wide(&self) -> bool;
+    /// How the file counts for quotas.
+    fn counted(&self) -> Counted;
+    /// Whether both have the same record of [`akey::EXTRA`].
+    fn has_same_extra(&self, other: &Self) -> bool;
+    /// Whether all attributes but the change time are equal.
+    fn differs_only_in_change_time(&self, other: &Self) -> bool;
+    /// Sets or clears the mark that [`Inode::is_being_written`] reports.
+    fn set_writing(&mut self, writing: bool);
+    /// Records whether the file is known to have no holes.
+    fn set_dense(&mut self, is_dense: bool);
+    /// Sets how the file counts for quotas.
+    fn set_counted(&mut self, counted: Counted);
+    /// Sets [`Inode::device`].
+    fn set_device(&mut self, device: u64);
+    /// Sets [`Inode::file_flags`].
+    fn set_file_flags(&mut self, file_flags: u32);
+}
+
+impl InodeInternals for Inode {
+    #[inline]
+    fn is_dense(&self) -> bool {
+        self.is_dense
+    }
+
+    #[inline]
+    fn was_wide(&self) -> bool {
+        self.was_wide
+    }
+
+    #[inline]
+    fn counted(&self) -> Counted {
+        self.counted
+    }
+
+    #[inline]
+    fn has_same_extra(&self, other: &Self) -> bool {
+        self.extra == other.extra
+    }
+
+    #[inline]
+    fn differs_only_in_change_time(&self, other: &Self) -> bool {
+        Self { changed: other.changed, ..self.clone() } == *other
+    }
+
+    #[inline]
+    fn set_writing(&mut self, writing: bool) {
+        self.writing = writing;
+    }
+
+    #[inline]
+    fn set_dense(&mut self, is_dense: bool) {
+        self.is_dense = is_dense;
+    }
+
+    #[inline]
+    fn set_counted(&mut self, counted: Counted) {
+        self.counted = counted;
+    }
+
+    #[inline]
+    fn set_device(&mut self, device: u64) {
+        self.extra.device = device.into();
+    }
+
+    #[inline]
+    fn set_file_flags(&mut self, file_flags: u32) {
+        self.extra.file_flags = file_flags.into();
+    }
+}
+
 /// Bytes of the attributes, for records to borrow.
-pub(crate) struct EncodedInode {
+pub struct EncodedInode {
     mode: [u8; 4],
     uid: [u8; 4],
     gid: [u8; 4],
@@ -380,7 +484,7 @@ pub(crate) struct EncodedInode {
 
 impl EncodedInode {
     /// The records, also those that have their default.
-    pub(crate) fn all(&self) -> [(&'static [u8], &[u8]); 10] {
+    pub fn all(&self) -> [(&'static [u8], &[u8]); 10] {
         [
             (akey::MODE, &self.mode),
             (akey::UID, &self.uid),
@@ -396,7 +500,8 @@ impl EncodedInode {
     }
 
     /// The records; attributes that have their default are left out.
-    pub(crate) fn records(&self) -> Vec<Record<'_>> {
+    #[inline]
+    pub fn records(&self) -> Vec<Record<'_>> {
         let is_needed = |(akey, _): &Record<'_>| match *akey {
             akey::SIZE => self.has_size,
             akey::FLAGS => self.flags != [0; 4],
@@ -410,15 +515,13 @@ impl EncodedInode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::stored::Form;
+    use crate::stored::Form;
 
     /// What an entry states was believed whatever it was, and then allocated, or added to an offset.
     #[test]
     fn a_size_that_no_file_can_have_is_refused() {
-        let (mode, object) = (
-            FileType::File.mode_bits() | 0o644,
-            crate::format::layout::file_object(daos_dsr::class::S1, 1, 1),
-        );
+        let (mode, object) =
+            (FileType::File.mode_bits() | 0o644, crate::layout::file_object(daos_dsr::class::S1, 1, 1));
         let decode = |size: u64| {
             let (mode, object, size) = (mode.to_le_bytes(), object.to_bytes(), size.to_le_bytes());
             let records = [(akey::MODE, &mode[..]), (akey::OBJECT, &object), (akey::SIZE, &size)];

@@ -17,24 +17,27 @@ pub(crate) struct WideTime {
     nanoseconds: U32,
 }
 
-/// The marks of a [stamp](crate::format::content_version). Its seconds lie beyond every clamped time, and no time has its nanoseconds.
+/// The marks of a [stamp](crate::content_version). Its seconds lie beyond every clamped time, and no time has its nanoseconds.
 const STAMP_SECONDS: i64 = 1 << 62;
 const STAMP_NANOSECONDS: u32 = 1 << 31;
 
 impl WideTime {
     /// A stamp with a version of 62 bits, and a check of 31.
+    #[inline]
     pub(crate) fn of_stamp(version: u64, check: u32) -> Self {
         let (seconds, nanoseconds) = (version.cast_signed() | STAMP_SECONDS, check | STAMP_NANOSECONDS);
         Self { seconds: seconds.into(), nanoseconds: nanoseconds.into() }
     }
 
     /// The version and the check, if it is a stamp.
+    #[inline]
     pub(crate) fn stamp(self) -> Option<(u64, u32)> {
         let check = self.nanoseconds.get().checked_sub(STAMP_NANOSECONDS)?;
         Some(((self.seconds.get() & !STAMP_SECONDS).cast_unsigned(), check))
     }
 
     /// What to keep beside the clamped value of a time.
+    #[inline]
     pub(crate) fn of(time: Timestamp) -> Self {
         match Timestamp::from_nanoseconds(time.to_nanoseconds()) == time {
             true => Self::default(),
@@ -43,13 +46,14 @@ impl WideTime {
     }
 
     /// The time that this and the entry's field mean together.
+    #[inline]
     pub(crate) fn with(self, clamped: u64) -> Timestamp {
         let wide = Timestamp { seconds: self.seconds.get(), nanoseconds: self.nanoseconds.get() };
         if wide.to_nanoseconds() == clamped { wide } else { Timestamp::from_nanoseconds(clamped) }
     }
 }
 
-/// The record of [`akey::EXTRA`](crate::format::layout::akey::EXTRA).
+/// The record of [`akey::EXTRA`](crate::layout::akey::EXTRA).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned,
 )]

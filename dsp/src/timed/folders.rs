@@ -1,7 +1,4 @@
-//! What a folder of a timed container keeps of itself, below [`OWN_DKEY`] of its document and of its [parts](crate::timed::spread).
-//!
-//! Its times lie there because they change with every entry, in the same step. So does an index of its subfolders, which gives `nlink`
-//! without a counter that concurrent `mkdir` calls would fight over.
+//! Reads and changes the [records that a folder keeps about itself](crate::format::folder): its times, and its index of subfolders.
 //!
 //! A *wide* folder has too many shards to find all of them empty in the transaction that removes it. They are checked ahead of that
 //! transaction, which is refused if a name was added since the checks began. So each new name of a wide folder changes [`ADDED`].
@@ -13,50 +10,24 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::{boxed, join_all};
 
 use crate::{
-    Directory, FileType, FsError, Inode,
+    Directory, FsError,
     directory::Place,
-    format::layout::akey,
+    format::{
+        folder::{
+            ADDED, ALIVE, INDEXED, NameChange, OWN_DKEY, OwnTimes, PARTS, Touch, alive, index_key, subfolder,
+        },
+        layout::akey,
+    },
     fs::{Shared, Store},
     timed::transaction::Transaction,
 };
 
-/// dkey of a directory's document that is no entry. No name has a slash.
-pub(crate) const OWN_DKEY: &[u8] = b"/";
-/// akey below it: the directory is there.
-pub(crate) const ALIVE: &[u8] = b"alive";
-/// akey below it: the object IDs of its parts, 24 bytes each.
-pub(crate) const PARTS: &[u8] = b"parts";
-/// akey below it: the object ID of the folder that has its entry, and its name there. A part has that of its folder, and no name.
-/// It is missing or outdated in folders stored or moved by release 0.1.0.
-pub(crate) const UP: &[u8] = b"up";
-/// akey below it: each subfolder has an [`index_key`]. Folders stored by release 0.1.0 lack it.
-const INDEXED: &[u8] = b"indexed";
-/// akey below it, in a wide folder: a number that each new name replaces with another.
-const ADDED: &[u8] = b"added";
 /// More parts than a rename that replaces a folder has beside that folder's shards.
 const OTHER_PARTS_MAX: usize = 32;
-/// What a new folder or part has below [`OWN_DKEY`].
-pub(crate) const NEW_FOLDER: &[Record<'static>] = &[(ALIVE, b"1"), (INDEXED, b"1")];
-
 /// Subfolders that are counted, at most.
 const SUBFOLDERS_MAX: usize = 4096;
 /// Entries of a folder without an index among which subfolders are looked for, at most.
 const UNINDEXED_MAX: u32 = 256;
-
-/// The akey that says that a subfolder has its entry in this document.
-fn index_key(subfolder: ObjectId) -> Vec<u8> {
-    [&b"/"[..], &subfolder.to_bytes()].concat()
-}
-
-/// The record of [`UP`].
-pub(crate) fn up_to(folder: ObjectId, name: &[u8]) -> Vec<u8> {
-    [&folder.to_bytes()[..], name].concat()
-}
-
-/// The condition that a directory is there.
-pub(crate) fn alive() -> Vec<Condition<'static>> {
-    vec![Condition::Holds(ALIVE, b"1")]
-}
 
 /// The steps that remove each shard of a folder's document. A step is refused if its shard has a name.
 fn steps_to_remove_empty<T: Store>(
@@ -64,64 +35,6 @@ fn steps_to_remove_empty<T: Store>(
 ) -> Result<impl Iterator<Item = Step<'static>>, FsError> {
     let if_empty = |step| Step { dkey: OWN_DKEY, conditions: vec![Condition::Empty], ..step };
     Ok(document.steps_to_remove()?.into_iter().map(if_empty))
-}
-
-/// The times that a change of a folder's entries gives it.
-#[derive(Clone, Copy)]
-pub(crate) struct Touch {
-    pub(crate) modified: u64,
-    pub(crate) changed: u64,
-}
-
-impl Touch {
-    pub(crate) fn at(now: u64) -> Self {
-        Self { modified: now, changed: now }
-    }
-
-    /// The record of [`akey::MTIME`]: the time, and when it was set.
-    pub(crate) fn record(self) -> Vec<u8> {
-        [self.modified.to_le_bytes(), self.changed.to_le_bytes()].concat()
-    }
-}
-
-/// How the entry of a name changes: which subfolder it was, and which it becomes.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct NameChange {
-    /// The name was free.
-    pub(crate) is_new: bool,
-    pub(crate) leaves: Option<ObjectId>,
-    pub(crate) comes: Option<ObjectId>,
-}
-
-/// The object of an inode that is a folder.
-pub(crate) fn subfolder(inode: &Inode) -> Option<ObjectId> {
-    (inode.file_type == FileType::Directory).then_some(inode.object)
-}
-
-/// The times that a folder keeps of itself. Those of its entry count where it keeps none.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct OwnTimes {
-    /// The folder was not removed.
-    pub(crate) is_alive: bool,
-    pub(crate) is_spread: bool,
-    pub(crate) accessed: Option<u64>,
-    /// With the time at which it was set.
-    pub(crate) modified: Option<(u64, u64)>,
-    pub(crate) changed: u64,
-}
-
-impl OwnTimes {
-    pub(crate) fn apply(&self, inode: &mut Inode) {
-        inode.accessed = self.accessed.unwrap_or(inode.accessed);
-        inode.modified = self.modified.map_or(inode.modified, |(time, _)| time);
-        // Its entry knows of moves.
-        inode.changed = self.changed.max(inode.changed);
-    }
-
-    pub(crate) fn touch(&mut self, touch: Touch) {
-        self.modified = Some((touch.modified, touch.changed));
-        self.changed = self.changed.max(touch.changed);
-    }
 }
 
 impl<T: Store> Shared<T> {
