@@ -3,14 +3,14 @@
 //!
 //! [`mount`] adds caches and write-back, under leases that the crate `daos-dsp-service` grants on the engines.
 //!
-//! In a **timed** container (the usual kind) many processes change one tree; see [`mod@timed`]. In a **transactional** one the
-//! tree belongs to one client at a time, or to a job whose processes co-operate: what follows is about that.
+//! The usual container is **timed**: many processes change one tree, and the targets choose the epochs. The modules describe that kind.
+//! In a **transactional** container the tree belongs to one client or job, which commits epochs. Its code is in `transactional/`.
+//! A public call checks its arguments, and then chooses between the two. Reading is shared.
 //!
 //! # Invariants
 //!
-//! * Every change goes into the epoch held at the moment; [`Fs::sync`] moves to the next epoch, waits for what is under
-//!   way in the old one, flushes and commits it. So a committed epoch holds whole operations only, and after a crash the
-//!   tree is the one of the last sync.
+//! * Each change of the tree is one transaction, with conditions on the records that it was built from. Others see it at once,
+//!   and it is durable when its call returns.
 //! * An entry is there if and only if it has a `mode` attribute. A name is 1 to 255 bytes without `/` and NUL, and neither
 //!   `.` nor `..`.
 //! * An object ID is given to one file or directory only, also across crashes (see [`mod@ids`]).
@@ -29,6 +29,7 @@ mod lease;
 pub mod mount;
 pub mod scan;
 mod timed;
+mod transactional;
 
 use daos_dsp_format::{self as format, error};
 

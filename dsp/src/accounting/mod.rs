@@ -38,7 +38,7 @@ pub use limits::{Limits, Quota};
 pub use round::{Round, RoundKind, is_own_snapshot};
 pub use watch::{Exceeded, Resource, Watch};
 
-use crate::{Fs, FsError};
+use crate::{Fs, FsError, transactional::TimedOnly};
 use ledger::Ledger;
 
 /// A canary: a round that is repeated adds to the sums that its first attempt has stored.
@@ -122,7 +122,6 @@ impl<E: Env> Fs<Container<E>> {
 
     fn check_accountable(&self) -> Result<(), FsError> {
         self.0.check_writable()?;
-        let refused = || FsError::Invalid("a transactional container has no accounting".to_owned());
-        self.is_timed().then_some(()).ok_or_else(refused)
+        self.0.require(TimedOnly::Accounting)
     }
 }

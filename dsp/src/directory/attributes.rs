@@ -3,18 +3,8 @@
 use daos_types::ObjectId;
 use daos_xstream::boxed;
 
-use super::{Directory, Place};
-use crate::{
-    Changes, FsError, SetAttributes,
-    directory::path::check_name,
-    error::shown,
-    format::{
-        inode::{akeys_without_data, records_of},
-        layout::akey,
-        shrinking::shrunk,
-    },
-    fs::{Store, locks::Turn},
-};
+use super::Directory;
+use crate::{Changes, FsError, SetAttributes, directory::path::check_name, error::shown, fs::Store};
 
 impl<T: Store> Directory<T> {
     /// Changes attributes of an entry; links are not followed.
@@ -47,13 +37,13 @@ impl<T: Store> Directory<T> {
         object: Option<ObjectId>,
         changes: &Changes,
     ) -> Result<(), FsError> {
-        let (shared, place) = (&self.shared, self.place_of(name));
+        let shared = &self.shared;
         shared.check_class(changes.options.unwrap_or_default())?;
-        if shared.is_timed() {
-            shared.check_writable()?;
-            return shared.change_timed(&place, object, changes, shared.now()).await;
+        if !shared.is_timed() {
+            return self.change_entry_transactional(name, object, changes).await;
         }
-        self.change_held(&self.lock_entry(name).await?, &place, object, changes).await
+        shared.check_writable()?;
+        shared.change_timed(&self.place_of(name), object, changes, shared.now()).await
     }
 
     /// Changes attributes of the directory itself.
@@ -65,46 +55,17 @@ impl<T: Store> Directory<T> {
     /// The same for any attributes.
     #[boxed]
     pub async fn apply_own(&self, changes: &Changes) -> Result<(), FsError> {
-        let (shared, place, object) = (&self.shared, &self.place, Some(self.object()));
+        let (shared, place) = (&self.shared, &self.place);
         shared.check_class(changes.options.unwrap_or_default())?;
         shared.check_writable()?;
         if changes.size.is_some() {
             return Err(FsError::IsADirectory(shown(&place.dkey)));
         }
-        if shared.is_timed() {
-            shared.change_timed(place, object, changes, shared.now()).await?;
-        } else {
-            let turn = shared.turn(vec![((place.document.id(), Some(place.dkey.clone())), true)]).await?;
-            self.change_held(&turn, place, object, changes).await?;
+        match shared.is_timed() {
+            true => shared.change_timed(place, Some(self.object()), changes, shared.now()).await?,
+            false => self.change_own_transactional(changes).await?,
         }
         self.handed_on().update(|before| changes.options.unwrap_or(before));
-        Ok(())
-    }
-
-    /// A change in a transactional container. A file that is cut lies in this directory.
-    async fn change_held(
-        &self,
-        turn: &Turn,
-        place: &Place<T>,
-        object: Option<ObjectId>,
-        changes: &Changes,
-    ) -> Result<(), FsError> {
-        let mut akeys = akeys_without_data().to_vec();
-        akeys.extend((!changes.xattrs.is_empty()).then_some(akey::XATTRS));
-        let found = self.shared.read_existing(place, object, turn.epoch(), &akeys).await?;
-        let mut fields =
-            changes.applied(&place.dkey, &found.inode, self.shared.now())?.fields_unlike(&found.inode);
-        fields.extend(
-            changes.xattrs_applied(&place.dkey, found.stored.xattrs())?.map(|value| (akey::XATTRS, value)),
-        );
-        if let Some(size) = changes.size {
-            crate::file::truncate(self, turn, &place.dkey, &found.inode, size).await?;
-        }
-        let records = records_of(&fields);
-        match shrunk([&[], found.stored.xattrs()], &records) {
-            Some(_) => place.document.rewrite(turn.epoch(), &place.dkey, &records).await?,
-            None => place.document.update(turn.epoch(), &place.dkey, &records).await?,
-        }
         Ok(())
     }
 }

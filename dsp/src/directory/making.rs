@@ -211,21 +211,12 @@ impl<T: Store> Directory<T> {
     ) -> Result<Place<T>, FsError> {
         check_name(name)?;
         let extra = beside(inode, first, xattrs);
-        if self.shared.is_timed() {
-            let taken = if let Free::Unknown(taken) = free { taken } else { Taken::Checked };
-            let manner = (in_use, Touch::at(inode.changed));
-            return self.insert_unless_taken(name, inode, (&extra, &[]), manner, taken).await;
+        if !self.shared.is_timed() {
+            return self.insert_transactional(name, inode, &extra, free == Free::Known).await;
         }
-        let turn = self.lock_entry(name).await?;
-        self.check_alive()?;
-        if free != Free::Known && self.inode(turn.epoch(), name).await?.is_some() {
-            return Err(FsError::Exists(shown(name)));
-        }
-        let encoded = inode.encode();
-        let mut records = encoded.records();
-        records.extend_from_slice(&extra);
-        self.change(&turn, self.document.update(turn.epoch(), name, &records)).await?;
-        Ok(self.place_of(name))
+        let taken = if let Free::Unknown(taken) = free { taken } else { Taken::Checked };
+        let manner = (in_use, Touch::at(inode.changed));
+        self.insert_unless_taken(name, inode, (&extra, &[]), manner, taken).await
     }
 }
 

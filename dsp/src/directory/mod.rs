@@ -2,11 +2,9 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use daos_dsr::client::{
-    Anchor, Array, Change, Document, ObjectAddress, Page, Punch, Record, Step, TargetObjects,
-};
+use daos_dsr::client::{Anchor, Change, Document, ObjectAddress, Page, Punch, Step, TargetObjects};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{Time, both, boxed, join_all};
+use daos_xstream::{Time, boxed, join_all};
 
 use crate::{
     ExtendedAttributes, File, FileType, FsError, Inode,
@@ -17,9 +15,9 @@ use crate::{
     format::{
         folder::{OWN_DKEY, Touch},
         inode::{AKEYS, ALL, akeys_without_data},
-        layout::{FileOptions, akey},
+        layout::FileOptions,
     },
-    fs::{Shared, Store, locks::Turn},
+    fs::{Shared, Store},
     timed::attempts::Attempts,
 };
 
@@ -30,7 +28,6 @@ pub(crate) mod opened;
 mod parents;
 pub(crate) mod path;
 mod removal;
-pub(crate) mod rename;
 pub(crate) mod visited;
 
 /// Where attributes are stored: a dkey of a document.
@@ -92,7 +89,7 @@ impl<T> Clone for Directory<T> {
 impl<T: Store> Directory<T> {
     pub(crate) fn new(shared: &Rc<Shared<T>>, object: ObjectId, place: Place<T>) -> Result<Self, FsError> {
         let document = Rc::new(Document::open(&shared.targets, object)?);
-        let (shared, moves) = (shared.clone(), shared.moves.get());
+        let (shared, moves) = (shared.clone(), shared.transactional.moves());
         Ok(Self { shared, document, place, moves, options: Cell::default() })
     }
 
@@ -355,110 +352,22 @@ impl<T: Store> Directory<T> {
 
     async fn unlink_expected(&self, name: &[u8], expected: Option<ObjectId>) -> Result<bool, FsError> {
         check_name(name)?;
-        if self.shared.is_timed() {
-            self.shared.check_writable()?;
-            return self.unlink_timed(name, Touch::at(self.shared.now()), expected).await;
+        if !self.shared.is_timed() {
+            return self.unlink_transactional(name, expected).await;
         }
-        let turn = self.lock_entry(name).await?;
-        let inode = self.existing(turn.epoch(), name).await?;
-        if expected.is_some_and(|object| object != inode.object) {
-            return Ok(false);
-        }
-        if inode.file_type == FileType::Directory {
-            return Err(FsError::IsADirectory(shown(name)));
-        }
-        self.change(&turn, self.document.remove_dkey(turn.epoch(), name)).await?;
-        self.remove_content(&turn, name, &inode).await.map(|()| true)
-    }
-
-    /// Removes the data of something that is no directory, whose entry is gone. A file that is open under that name can be
-    /// read and written no more.
-    pub(crate) async fn remove_content(
-        &self,
-        turn: &Turn,
-        name: &[u8],
-        inode: &Inode,
-    ) -> Result<(), FsError> {
-        self.forget_open(name);
-        if inode.is_being_written() || inode.size > self.shared.first_block() {
-            Array::open(&self.shared.targets, inode.object)?.punch(turn.epoch()).await?;
-        }
-        Ok(())
-    }
-
-    /// A file that is open under this name is gone.
-    pub(crate) fn forget_open(&self, name: &[u8]) {
-        let open = self.shared.open_files.borrow_mut().remove(&(self.object(), name.to_vec()));
-        if let Some(open) = open.and_then(|open| open.upgrade()) {
-            open.forget();
-        }
-    }
-
-    /// A file that is open under `name` has another place.
-    pub(crate) fn move_open(&self, name: &[u8], to: &Self, to_name: &[u8]) {
-        let open = self.shared.open_files.borrow_mut().remove(&(self.object(), name.to_vec()));
-        if let Some(open) = open {
-            if let Some(file) = open.upgrade() {
-                file.move_to(to, to_name);
-            }
-            self.shared.open_files.borrow_mut().insert((to.object(), to_name.to_vec()), open);
-        }
+        self.shared.check_writable()?;
+        self.unlink_timed(name, Touch::at(self.shared.now()), expected).await
     }
 
     /// Removes an empty directory.
     #[boxed]
     pub async fn rmdir(&self, name: &[u8]) -> Result<(), FsError> {
         check_name(name)?;
-        if self.shared.is_timed() {
-            self.shared.check_writable()?;
-            return self.rmdir_timed(name, Touch::at(self.shared.now()), None).await.map(drop);
+        if !self.shared.is_timed() {
+            return self.rmdir_transactional(name).await;
         }
-        loop {
-            let inode = self.existing(self.read_epoch(), name).await?;
-            let child = self.child(name, &inode)?;
-            let keys = vec![
-                ((self.object(), None), false),
-                ((self.object(), Some(name.to_vec())), true),
-                ((child.object(), None), true),
-            ];
-            let turn = self.shared.turn(keys).await?;
-            // Which directory has the name could change until the locks were held.
-            if self.inode(turn.epoch(), name).await?.map(|inode| inode.object) != Some(child.object()) {
-                continue;
-            }
-            child.check_empty(turn.epoch(), name).await?;
-            self.change(&turn, self.document.remove_dkey(turn.epoch(), name)).await?;
-            child.set_removed();
-            return Ok(());
-        }
-    }
-
-    /// Refuses a directory that has entries.
-    pub(crate) async fn check_empty(&self, epoch: Epoch, name: &[u8]) -> Result<(), FsError> {
-        let mut anchor = Some(Anchor::default());
-        while let Some(from) = anchor {
-            let page = self.document.list_dkeys(epoch, &from, 16).await?;
-            for entry in &page.items {
-                if self.inode(epoch, entry).await?.is_some() {
-                    return Err(FsError::NotEmpty(shown(name)));
-                }
-            }
-            anchor = page.next;
-        }
-        Ok(())
-    }
-
-    /// Notes that the directory is gone.
-    pub(crate) fn set_removed(&self) {
-        self.shared.removed.borrow_mut().insert(self.object());
-        self.shared.moves.set(self.shared.moves.get() + 1);
-    }
-
-    pub(crate) fn check_alive(&self) -> Result<(), FsError> {
-        if self.shared.removed.borrow().contains(&self.object()) {
-            return Err(FsError::NotFound(shown(&self.place.dkey)));
-        }
-        Ok(())
+        self.shared.check_writable()?;
+        self.rmdir_timed(name, Touch::at(self.shared.now()), None).await.map(drop)
     }
 
     /// Lists names in lexical order (a directory over several shards: shard after shard), at most `names_max` at once.
@@ -492,28 +401,5 @@ impl<T: Store> Directory<T> {
             }
         }
         Ok(Page { items, next: page.next })
-    }
-
-    async fn lock_entry(&self, name: &[u8]) -> Result<Turn, FsError> {
-        let keys = vec![((self.object(), None), false), ((self.object(), Some(name.to_vec())), true)];
-        self.shared.turn(keys).await
-    }
-
-    /// Changes an entry, and the directory's own times with it.
-    pub(crate) async fn change(
-        &self,
-        turn: &Turn,
-        change: impl Future<Output = Result<(), daos_dsr::client::DsrError>>,
-    ) -> Result<(), FsError> {
-        if !self.shared.options.directory_times || self.moves != self.shared.moves.get() {
-            // Where the directory's attributes are now is not known any more; its next opening finds out.
-            return Ok(change.await?);
-        }
-        let now = self.shared.now().to_le_bytes();
-        let times: [Record<'_>; 2] = [(akey::MTIME, &now), (akey::CTIME, &now)];
-        let touch = self.place.document.update(turn.epoch(), &self.place.dkey, &times);
-        let (changed, touched) = both(change, touch).await;
-        changed?;
-        Ok(touched?)
     }
 }

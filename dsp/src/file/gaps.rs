@@ -2,13 +2,12 @@
 
 use std::ops::Range;
 
-use daos_dsr::client::{ARRAY_BYTES_MAX, Record};
+use daos_dsr::client::ARRAY_BYTES_MAX;
 use daos_types::Epoch;
 use daos_xstream::boxed;
 
 use crate::{
     Changes, File, FsError,
-    error::shown,
     file::{FILE_BYTES_MAX, OpenFile},
     format::{inode::AKEYS, layout::akey},
     fs::Store,
@@ -87,7 +86,7 @@ impl<T: Store> File<T> {
         }
         match file.shared.is_timed() {
             true => file.punch_timed(range, |size| size.max(size_min)).await,
-            false => file.punch_held(range, size_min).await,
+            false => file.punch_transactional(range, size_min).await,
         }
     }
 
@@ -107,7 +106,7 @@ impl<T: Store> File<T> {
 }
 
 /// The first block without the bytes of a range.
-fn punched(first: &[u8], range: &Range<u64>) -> Vec<u8> {
+pub(crate) fn punched(first: &[u8], range: &Range<u64>) -> Vec<u8> {
     let place = |offset: u64| offset.min(first.len() as u64) as usize;
     let mut first = first.to_vec();
     let (start, end) = (place(range.start), place(range.end));
@@ -120,7 +119,7 @@ fn punched(first: &[u8], range: &Range<u64>) -> Vec<u8> {
 
 impl<T: Store> OpenFile<T> {
     /// The part of a range that lies in the array.
-    fn in_array(&self, range: &Range<u64>) -> Range<u64> {
+    pub(crate) fn in_array(&self, range: &Range<u64>) -> Range<u64> {
         range.start.max(self.first_block())..range.end.min(ARRAY_BYTES_MAX)
     }
 
@@ -153,29 +152,6 @@ impl<T: Store> OpenFile<T> {
                 shards_done = next;
             }
         }
-    }
-
-    /// The same in a transactional container.
-    async fn punch_held(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
-        let (place, turn) = self.lock().await?;
-        let content = self.content(&place, turn.epoch(), AKEYS).await?;
-        let size = self.exact_size(&content).await?.max(size_min).to_le_bytes();
-        let (first, now) = (punched(&content.first, &range), self.now().to_le_bytes());
-        let records: [Record<'_>; 4] =
-            [(akey::DATA, &first), (akey::SIZE, &size), (akey::MTIME, &now), (akey::CTIME, &now)];
-        let beyond = self.in_array(&range);
-        let steps = turn.begin_steps(format!("removing a part of {}", shown(&place.dkey)));
-        if let Err(error) = place.document.rewrite(turn.epoch(), &place.dkey, &records).await {
-            if error.nothing_changed() {
-                steps.end();
-            }
-            return Err(error.into());
-        }
-        if !beyond.is_empty() {
-            self.array().punch_range(turn.epoch(), beyond.start, beyond.end).await?;
-        }
-        steps.end();
-        Ok(())
     }
 }
 

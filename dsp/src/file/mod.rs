@@ -15,7 +15,7 @@ use crate::{
     directory::{Place, entry::Read},
     error::shown,
     format::{inode::akeys_without_data, layout::FileOptions, stored::Stored},
-    fs::{Shared, Store, locks::Turn},
+    fs::{Shared, Store, weak_map::WeakMap},
     timed::{closing::Times, opening::Promised, remembered::Remembered, sizes::StoredSize, uses::InUse},
 };
 
@@ -31,7 +31,6 @@ mod writing;
 pub(crate) use crate::format::FILE_BYTES_MAX;
 use state::{Event, Phase, Writing};
 pub use writing::ASSUMED_END;
-pub(crate) use writing::truncate;
 
 /// Largest file that is read as a whole, in bytes: a file may state any size, and hold next to nothing.
 pub const WHOLE_FILE_BYTES_MAX: u64 = 1 << 30;
@@ -55,13 +54,13 @@ pub(crate) struct OpenFile<T> {
     /// Directory and name; `None` once the file is unlinked.
     pub(crate) place: RefCell<Option<Place<T>>>,
     /// What its maker chose.
-    options: FileOptions,
+    pub(crate) options: FileOptions,
     /// Whether this process is writing to the array, and knows where it ends.
     pub(crate) state: Writing,
     /// One more than the highest offset written to the array through this handle and not yet stored as size.
-    end: Cell<u64>,
+    pub(crate) end: Cell<u64>,
     /// When the last of those writes has ended, in nanoseconds since 1970.
-    written_at: Cell<u64>,
+    pub(crate) written_at: Cell<u64>,
     /// Serialises appends, so that the end cannot move between the size query and the write.
     appending: Rc<Semaphore>,
     /// Keeps its data from being removed.
@@ -85,8 +84,8 @@ pub(crate) struct OpenFile<T> {
 pub(crate) struct Content {
     pub(crate) size: u64,
     pub(crate) writing: bool,
-    modified: u64,
-    changed: u64,
+    pub(crate) modified: u64,
+    pub(crate) changed: u64,
     pub(crate) first: Vec<u8>,
 }
 
@@ -128,25 +127,30 @@ impl<T: Store> File<T> {
 
     /// Opens the file whose inode lies at `place`.
     pub(crate) fn at(shared: &Rc<Shared<T>>, place: Place<T>, inode: &Inode) -> Result<Self, FsError> {
-        let (key, version) = (
-            (place.document.id(), place.dkey.clone()),
-            shared.version_of(inode.changed, inode.is_being_written()),
-        );
-        let open = match shared.is_timed() {
-            true => shared.opened(inode.object),
-            false => shared.open_files.borrow().get(&key),
-        };
-        if let Some(open) = open.filter(|open| {
-            open.object == inode.object && open.is_of_version(inode.changed, inode.is_being_written())
-        }) {
+        match shared.is_timed() {
+            true => Self::find_or_open(shared, (&shared.open_objects, inode.object), place, inode),
+            false => Self::at_transactional(shared, place, inode),
+        }
+    }
+
+    /// Shares the open file that `table` has under `key`, if that is the file of `inode`. Otherwise opens it, and adds it there.
+    pub(crate) fn find_or_open<K: Ord>(
+        shared: &Rc<Shared<T>>,
+        (table, key): (&RefCell<WeakMap<K, OpenFile<T>>>, K),
+        place: Place<T>,
+        inode: &Inode,
+    ) -> Result<Self, FsError> {
+        let open = table.borrow().get(&key);
+        let (changed, is_marked) = (inode.changed, inode.is_being_written());
+        if let Some(open) =
+            open.filter(|open| open.object == inode.object && open.is_of_version(changed, is_marked))
+        {
             return Ok(Self(open));
         }
         let open = OpenFile::new(shared, inode.object, Some(place), inode.options, inode.changed)?;
+        let version = shared.version_of(changed, is_marked);
         let open = Rc::new(OpenFile { is_regular: inode.kind() == Kind::File, version, ..open });
-        match shared.is_timed() {
-            true => shared.open_objects.borrow_mut().insert(inode.object, Rc::downgrade(&open)),
-            false => shared.open_files.borrow_mut().insert(key, Rc::downgrade(&open)),
-        }
+        table.borrow_mut().insert(key, Rc::downgrade(&open));
         Ok(Self(open))
     }
 
@@ -288,6 +292,9 @@ impl<T: Store> File<T> {
         if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
             return (data, 0, Err(FsError::TooLarge(shown(&place.dkey))));
         }
+        if !file.shared.is_timed() {
+            return file.write_transactional(offset, data).await;
+        }
         if offset < file.first_block() {
             let (data, mut written) = (data.sharing(), 0);
             let result = file.write_from_first_block(offset as usize, &data, &mut written).await;
@@ -306,21 +313,15 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn append(&self, data: IoBuffer) -> (IoBuffer, Result<Range<u64>, FsError>) {
         let _one = self.0.appending.acquire().await;
-        if self.0.shared.is_timed() {
-            let written = match self.0.check_writable() {
-                Ok(()) if data.is_empty() => self.size().await.map(|size| size..size),
-                Ok(()) => self.0.append_timed(data.as_slice()).await,
-                Err(error) => Err(error),
-            };
-            return (data, written);
+        if !self.0.shared.is_timed() {
+            return self.append_transactional(data).await;
         }
-        let offset = match self.size().await {
-            Ok(offset) => offset,
-            Err(error) => return (data, Err(error)),
+        let written = match self.0.check_writable() {
+            Ok(()) if data.is_empty() => self.size().await.map(|size| size..size),
+            Ok(()) => self.0.append_timed(data.as_slice()).await,
+            Err(error) => Err(error),
         };
-        let (data, written) = self.write(offset, data).await;
-        let end = offset + data.len() as u64;
-        (data, written.map(|()| offset..end))
+        (data, written)
     }
 
     /// Writes beyond the first block of a file that was made with its final size: nothing is noted about the size.
@@ -529,18 +530,5 @@ impl<T: Store> OpenFile<T> {
         let again = async || Ok(self.content_now(Epoch::MAX, akeys_without_data()).await?.stored_size());
         // The content may be that of a promise, and so of any age.
         Ok(self.shared.size_of_marked(&self.array, (content.stored_size(), Time(0)), again).await?.size)
-    }
-
-    pub(crate) async fn lock(&self) -> Result<(Place<T>, Turn), FsError> {
-        loop {
-            let place = self.place()?;
-            let key = (place.document.id(), Some(place.dkey.clone()));
-            let turn = self.shared.turn(vec![(key, true)]).await?;
-            // The file may have moved until the lock was held.
-            let now = self.place()?;
-            if now.document.id() == place.document.id() && now.dkey == place.dkey {
-                return Ok((place, turn));
-            }
-        }
     }
 }

@@ -11,6 +11,7 @@ use crate::{
     Fs, FsError,
     format::{layout::SUPERBLOCK_DKEY, superblock::DYNAMIC},
     fs::{Shared, Store},
+    transactional::TimedOnly,
 };
 
 pub(super) const IS_DYNAMIC: Record<'static> = (DYNAMIC, b"1");
@@ -33,11 +34,7 @@ impl<T: Store> Fs<T> {
     pub async fn make_files_dynamic(&self) -> Result<(), FsError> {
         let shared = &self.0;
         shared.check_writable()?;
-        if !shared.is_timed() {
-            return Err(FsError::Invalid(
-                "files do not widen in a transactional container; copy them to a timed one".to_owned(),
-            ));
-        }
+        shared.require(TimedOnly::DynamicFiles)?;
         let stored = shared.superblock.options.file_class;
         if class::dynamic(stored).is_none() {
             return Err(FsError::Invalid(format!(

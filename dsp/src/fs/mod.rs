@@ -2,7 +2,6 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeSet,
     rc::Rc,
 };
 
@@ -24,22 +23,19 @@ use crate::{
     error::shown,
     file::OpenFile,
     format::{
-        folder::{ALIVE, NEW_FOLDER, OWN_DKEY},
+        folder::{NEW_FOLDER, OWN_DKEY},
         inode::akeys_without_data,
         layout::{self, FileOptions},
         stored::Form,
         superblock::{DYNAMIC, FormatOptions, NEXT_NUMBER, PARAMETERS},
     },
-    fs::{
-        locks::{LockKey, Locks, Turn},
-        weak_map::WeakMap,
-    },
+    fs::weak_map::WeakMap,
     ids::{FIRST_NUMBER, IdAllocator},
     timed::{rename::Manner, spread::KnownParts, uses::Uses},
+    transactional,
 };
 
 mod file_class;
-pub(crate) mod locks;
 pub(crate) mod weak_map;
 
 /// What a file system needs of the layers below: objects, and epochs of the container handle.
@@ -63,9 +59,6 @@ pub struct Options {
     pub epochs: Rc<Epochs>,
 }
 
-/// Open files by directory and name.
-type OpenFiles<T> = WeakMap<(ObjectId, Vec<u8>), OpenFile<T>>;
-
 /// What all handles of one mount share.
 pub(crate) struct Shared<T> {
     pub(crate) targets: T,
@@ -76,22 +69,18 @@ pub(crate) struct Shared<T> {
     given_up: u64,
     /// What the root hands on, as far as this mount knows.
     pub(crate) root_options: Cell<FileOptions>,
-    pub(crate) locks: Locks,
     pub(crate) ids: IdAllocator<T>,
-    /// Changes whenever a directory is moved or removed, so that a handle can tell that its place may be another.
-    pub(crate) moves: Cell<u64>,
-    /// Directories that were removed while this mount lasts: nothing may be made in them any more.
-    pub(crate) removed: RefCell<BTreeSet<ObjectId>>,
-    pub(crate) open_files: RefCell<OpenFiles<T>>,
-    /// The same in a timed container, where others may give them other names: by object.
+    /// Stays empty in a timed container.
+    pub(crate) transactional: transactional::State<T>,
+    /// Open files by object, because other clients may rename them.
     pub(crate) open_objects: RefCell<WeakMap<ObjectId, OpenFile<T>>>,
     pub(crate) uses: Uses,
     pub(crate) links: Rc<Document<T>>,
     pub(crate) parts: KnownParts<T>,
     /// Whether a create may spread its folder. A [`Mount`](crate::mount::Mount) does that itself, because it caches names.
     pub(crate) spreads_folders: Cell<bool>,
-    /// The superblock is known to have the feature of homes and links.
-    has_homes: Cell<bool>,
+    /// The superblock needs the feature of homes and links before the next change that uses it.
+    lacks_homes: Cell<bool>,
     /// The superblock had the akey [`DYNAMIC`] at the mount, or this mount has set it.
     is_dynamic: Cell<bool>,
 }
@@ -129,19 +118,12 @@ impl<T: Store> Shared<T> {
         Ok(self.options.epochs.ticket())
     }
 
-    /// The right to change what is locked by `keys`.
-    pub(crate) async fn turn(&self, keys: Vec<(LockKey, bool)>) -> Result<Turn, FsError> {
-        self.check_writable()?;
-        let guards = self.locks.take_all(keys).await;
-        Ok(Turn::new(self.ticket()?, guards))
-    }
-
     /// Sets the feature of homes and links in the stored superblock. To be called before a change that needs it.
     pub(crate) async fn use_features(&self) -> Result<(), FsError> {
-        if self.is_timed() && !self.has_homes.get() {
+        if self.lacks_homes.get() {
             let records = [(PARAMETERS, &self.superblock.encode(true)[..])];
             Box::pin(self.superblock_document.update(Epoch::MAX, layout::SUPERBLOCK_DKEY, &records)).await?;
-            self.has_homes.set(true);
+            self.lacks_homes.set(false);
         }
         Ok(())
     }
@@ -218,14 +200,18 @@ impl<T: Store> Fs<T> {
         root: Attributes,
         options: &Options,
     ) -> Result<(), FsError> {
-        let is_dynamic = format.file_class == class::UNSET && options.epochs.is_timed();
+        let (is_dynamic, has_homes, root_records) = if options.epochs.is_timed() {
+            (format.file_class == class::UNSET, true, NEW_FOLDER)
+        } else {
+            format.packed_attributes = false;
+            (false, false, transactional::NEW_ROOT)
+        };
         if format.file_class == class::UNSET {
             format.file_class = class::usual_for_files(targets.rd_fac(), targets.failure_units());
         }
         format.check()?;
         check_copies(targets, format.directory_class)?;
         check_copies(targets, format.file_class)?;
-        format.packed_attributes &= options.epochs.is_timed();
         let document = Document::open(targets, layout::superblock_object())?;
         options.epochs.begin(targets).await?;
         let ticket = options.epochs.ticket();
@@ -240,9 +226,8 @@ impl<T: Store> Fs<T> {
         let attributes = format.form().new_entry(&attributes.records());
         document.update(epoch, layout::ROOT_DKEY, &attributes.records()).await?;
         let root = Document::open(targets, inode.object)?;
-        let is_timed = options.epochs.is_timed();
-        root.update(epoch, OWN_DKEY, if is_timed { NEW_FOLDER } else { &[(ALIVE, b"1")] }).await?;
-        let superblock = Superblock { options: format, created: now }.encode(is_timed);
+        root.update(epoch, OWN_DKEY, root_records).await?;
+        let superblock = Superblock { options: format, created: now }.encode(has_homes);
         let next = FIRST_NUMBER.to_le_bytes();
         let mut records: Vec<(&[u8], &[u8])> = vec![(PARAMETERS, &superblock), (NEXT_NUMBER, &next)];
         records.extend(is_dynamic.then_some(file_class::IS_DYNAMIC));
@@ -278,12 +263,14 @@ impl<T: Store> Fs<T> {
             FsError::NotMountable(message.to_owned())
         })?;
         let superblock = Superblock::decode(&parameters)?;
-        if superblock.options.packed_attributes && !options.epochs.is_timed() {
-            return Err(FsError::NotMountable(
-                "it was made in a timed container, and this one is not".to_owned(),
-            ));
-        }
-        let next = values.next().flatten().and_then(|bytes| bytes.try_into().ok().map(u64::from_le_bytes));
+        let (next, dynamic) = (values.next().flatten(), values.next().flatten());
+        let (is_dynamic, lacks_homes) = if options.epochs.is_timed() {
+            (dynamic.is_some(), !Superblock::has_homes(&parameters))
+        } else {
+            transactional::check_mountable(&superblock)?;
+            (false, false)
+        };
+        let next = next.and_then(|bytes| bytes.try_into().ok().map(u64::from_le_bytes));
         let next =
             next.ok_or_else(|| FsError::NotMountable("the allocator's counter is not there".to_owned()))?;
         let root =
@@ -297,15 +284,12 @@ impl<T: Store> Fs<T> {
             links: Rc::new(Document::open(targets, layout::links_object(superblock.options.file_class))?),
             parts: KnownParts::default(),
             spreads_folders: Cell::new(true),
-            has_homes: Cell::new(Superblock::has_homes(&parameters)),
-            is_dynamic: Cell::new(values.next().flatten().is_some() && options.epochs.is_timed()),
+            lacks_homes: Cell::new(lacks_homes),
+            is_dynamic: Cell::new(is_dynamic),
             superblock,
             options,
             given_up,
-            locks: Locks::default(),
-            moves: Cell::new(0),
-            removed: RefCell::default(),
-            open_files: RefCell::default(),
+            transactional: transactional::State::default(),
             open_objects: RefCell::default(),
             uses: Uses::default(),
         })))
@@ -337,7 +321,7 @@ impl<T: Store> Fs<T> {
     #[boxed]
     pub async fn sync(&self) -> Result<Epoch, FsError> {
         self.0.check_writable()?;
-        let mut open: Vec<_> = self.0.open_files.borrow().values().cloned().collect();
+        let mut open = self.0.transactional.open_files();
         open.extend(self.0.open_objects.borrow().values().cloned());
         // One after the other: who closes a file meanwhile shall be the last to have it.
         for file in open {
@@ -476,19 +460,12 @@ impl<T: Store> Fs<T> {
 
     /// Moves a file, link or directory, over what is at `to` if that is of the same kind (and empty).
     ///
-    /// Entries are cloned and unlinked in one epoch. Other clients that read uncommitted epochs may see both names or the
-    /// new one without the rest; after a crash it has happened, or it has not.
+    /// After a crash it has happened, or it has not. In a transactional container, clients that read uncommitted epochs may see
+    /// both names, or the new one without the rest.
     pub async fn rename(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Result<(), FsError> {
-        if self.0.is_timed() {
-            return self.rename_with(from, to, RenameMode::Replace).await;
-        }
-        self.0.check_writable()?;
-        loop {
-            let source = self.walk(from.as_ref(), Last::Entry).await?;
-            let target = self.walk(to.as_ref(), Last::Entry).await?;
-            if crate::directory::rename::rename(source, target).await? {
-                return Ok(());
-            }
+        match self.0.is_timed() {
+            true => self.rename_with(from, to, RenameMode::Replace).await,
+            false => self.rename_transactional(from.as_ref(), to.as_ref()).await,
         }
     }
 

@@ -33,6 +33,7 @@ use crate::{
         layout::akey,
     },
     timed::{in_use::is_in_use, is_not_empty, is_outdated, transaction::Transaction},
+    transactional::TimedOnly,
 };
 
 /// A canary: a purge removes a file that has changed since the scan.
@@ -115,9 +116,8 @@ impl<E: Env> Fs<Container<E>> {
     /// Begins a purge. Only timed containers have the conditions for it. Like every call of this library, it checks no permissions of files.
     pub fn purge(&self) -> Result<Purge<E>, FsError> {
         self.0.check_writable()?;
-        let refused = "a transactional container cannot be purged: it does not know which files are open";
-        let purge = Purge { fs: self.clone(), unlinked: BTreeMap::new() };
-        self.is_timed().then_some(purge).ok_or_else(|| FsError::NotPermitted(refused.to_owned()))
+        self.0.require(TimedOnly::Purges)?;
+        Ok(Purge { fs: self.clone(), unlinked: BTreeMap::new() })
     }
 }
 

@@ -26,6 +26,7 @@ use crate::{
     timed::{
         has_status, in_use::is_in_use, is_not_empty, is_outdated, reserve::is_full, transaction::Transaction,
     },
+    transactional::TimedOnly,
 };
 
 /// A canary: an edit replaces an entry that has changed since it was seen.
@@ -394,11 +395,7 @@ impl<T: Store> Fs<T> {
     pub async fn edit(&self, edits: &[Edit<'_, T>]) -> Result<bool, FsError> {
         let shared = &*self.0;
         shared.check_writable()?;
-        if !shared.is_timed() {
-            return Err(FsError::NotPermitted(
-                "a transactional container has no conditional edits".to_owned(),
-            ));
-        }
+        shared.require(TimedOnly::Edits)?;
         check(edits)?;
         shared.use_features().await?;
         let sources = || edits.iter().filter_map(Edit::source);

@@ -23,6 +23,7 @@ use crate::{
     error::shown,
     format::layout,
     fs::{Shared, Store},
+    transactional::TimedOnly,
 };
 
 /// akey of a file's locks.
@@ -227,9 +228,7 @@ impl<T: Store> File<T> {
 impl<T: Store> Shared<T> {
     /// Where the locks of a file are stored.
     pub(crate) fn place_of_locks(&self, file: ObjectId) -> Result<Place<T>, FsError> {
-        if !self.is_timed() {
-            return Err(FsError::Invalid("files of a transactional container have no locks".to_owned()));
-        }
+        self.require(TimedOnly::FileLocks)?;
         let document =
             Document::open(&self.targets, layout::locks_object(self.superblock.options.file_class))?;
         Ok(Place { document: Rc::new(document), dkey: file.to_bytes().to_vec() })

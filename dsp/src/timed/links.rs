@@ -28,13 +28,12 @@ use crate::{
     },
     fs::{Shared, Store},
     timed::{attempts::Attempts, in_use::is_in_use, is_outdated, transaction::Transaction},
+    transactional::TimedOnly,
 };
 
 fn check_timed<T: Store>(shared: &Shared<T>) -> Result<(), FsError> {
     shared.check_writable()?;
-    let refused =
-        || FsError::NotPermitted("a transactional container has no hard links or nameless files".to_owned());
-    shared.is_timed().then_some(()).ok_or_else(refused)
+    shared.require(TimedOnly::HardLinks)
 }
 
 impl<T: Store> Shared<T> {

@@ -25,6 +25,7 @@ use crate::{
     },
     fs::{Shared, Store},
     timed::{attempts::Attempts, in_use::is_in_use, is_not_empty, is_outdated, transaction::Transaction},
+    transactional::TimedOnly,
 };
 
 /// akey of the superblock: how many moves of directories there have been, 8 bytes.
@@ -275,9 +276,7 @@ impl<T: Store> Fs<T> {
         to: Named<'_, T>,
         mut manner: Manner,
     ) -> Result<bool, FsError> {
-        if !self.0.is_timed() {
-            return Err(FsError::Invalid("in a transactional container entries move by path".to_owned()));
-        }
+        self.0.require(TimedOnly::RenameByHandle)?;
         if manner.whiteout.is_some() && manner.mode == RenameMode::Exchange {
             return Err(FsError::Invalid("an exchange leaves no name for a whiteout".to_owned()));
         }
@@ -324,11 +323,7 @@ impl<T: Store> Fs<T> {
         to: impl AsRef<[u8]>,
         mode: RenameMode,
     ) -> Result<(), FsError> {
-        if !self.0.is_timed() {
-            return Err(FsError::NotPermitted(
-                "a transactional container has only the plain rename".to_owned(),
-            ));
-        }
+        self.0.require(TimedOnly::RenameModes)?;
         self.0.check_writable()?;
         self.0.use_features().await?;
         let (mut manner, mut attempts) = (Manner::of(mode), Attempts::default());

@@ -11,10 +11,10 @@ use crate::{
     Directory, FsError, Inode, Kind, NewEntry,
     attributes::xattrs,
     directory::{making::beside, path::check_name},
-    error::shown,
     format::folder::{NEW_FOLDER, NameChange, OWN_DKEY, Touch, UP, subfolder, up_to},
     fs::Store,
     timed::{is_outdated, transaction::Transaction},
+    transactional::TimedOnly,
 };
 
 /// An akey that never has a value.
@@ -33,9 +33,10 @@ impl<T: Store> Directory<T> {
         let shared = &self.shared;
         check_name(name)?;
         shared.check_writable()?;
-        if new.kind != Kind::Directory || !shared.is_timed() {
-            let what = "only a folder of a timed container is made for a removal";
-            return Err(FsError::Invalid(format!("{}: {what}", shown(name))));
+        let feature = TimedOnly::FolderForRemoval(name);
+        shared.require(feature)?;
+        if new.kind != Kind::Directory {
+            return Err(feature.refusal());
         }
         let (xattrs, inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
         let (at, arena, encoded) = (self.place_to_add(name).await?, Bump::new(), inode.encode());

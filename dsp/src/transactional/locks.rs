@@ -12,7 +12,7 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::sync::Notify;
 
 /// What is locked: a directory as a whole (no name), or one of its names.
-pub(crate) type LockKey = (ObjectId, Option<Vec<u8>>);
+pub(super) type LockKey = (ObjectId, Option<Vec<u8>>);
 
 #[derive(Default)]
 struct State {
@@ -24,40 +24,40 @@ struct State {
 
 /// The locks of one mount.
 #[derive(Clone, Default)]
-pub(crate) struct Locks(Rc<RefCell<BTreeMap<LockKey, State>>>);
+pub(super) struct Locks(Rc<RefCell<BTreeMap<LockKey, State>>>);
 
 /// What an operation holds while it changes something: its locks, and the epoch that was current once it had them.
-pub(crate) struct Turn {
+pub(super) struct Turn {
     ticket: Ticket,
     _guards: Vec<Guard>,
 }
 
 impl Turn {
-    pub(crate) fn new(ticket: Ticket, guards: Vec<Guard>) -> Self {
+    pub(super) fn new(ticket: Ticket, guards: Vec<Guard>) -> Self {
         Self { ticket, _guards: guards }
     }
 
     /// The epoch to write into.
-    pub(crate) fn epoch(&self) -> Epoch {
+    pub(super) fn epoch(&self) -> Epoch {
         self.ticket.epoch()
     }
 
     /// Begins a change of several steps. If it does not [end](Steps::end), whether a step fails or nobody awaits it any more,
     /// the epoch is never committed.
-    pub(crate) fn begin_steps(&self, what: String) -> Steps<'_> {
+    pub(super) fn begin_steps(&self, what: String) -> Steps<'_> {
         Steps { ticket: &self.ticket, what: Some(what) }
     }
 }
 
 /// A change of several steps.
-pub(crate) struct Steps<'a> {
+pub(super) struct Steps<'a> {
     ticket: &'a Ticket,
     what: Option<String>,
 }
 
 impl Steps<'_> {
     /// All steps are made, or none.
-    pub(crate) fn end(mut self) {
+    pub(super) fn end(mut self) {
         self.what = None;
     }
 }
@@ -71,7 +71,7 @@ impl Drop for Steps<'_> {
 }
 
 /// A lock that is held until this is dropped.
-pub(crate) struct Guard {
+pub(super) struct Guard {
     locks: Locks,
     key: LockKey,
     exclusive: bool,
@@ -81,7 +81,7 @@ pub(crate) struct Guard {
 impl Locks {
     /// Takes several locks, in ascending order of their keys; a key that is asked for twice is taken once, exclusively
     /// if either asks for that.
-    pub(crate) async fn take_all(&self, mut keys: Vec<(LockKey, bool)>) -> Vec<Guard> {
+    pub(super) async fn take_all(&self, mut keys: Vec<(LockKey, bool)>) -> Vec<Guard> {
         // Exclusive requests of a key come first and are the ones that stay.
         keys.sort_by(|(a, a_exclusive), (b, b_exclusive)| a.cmp(b).then(b_exclusive.cmp(a_exclusive)));
         keys.dedup_by(|(later, _), (earlier, _)| later == earlier);

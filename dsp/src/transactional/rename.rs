@@ -10,17 +10,31 @@ use daos_types::Epoch;
 use daos_xstream::boxed;
 
 use crate::{
-    Directory, FileType, FsError, Inode,
-    directory::path::{Walked, check_name},
+    Directory, FileType, Fs, FsError, Inode,
+    directory::path::{Last, Walked, check_name, walk},
     error::shown,
     format::layout,
     fs::Store,
 };
 
+impl<T: Store> Fs<T> {
+    /// Moves an entry by path. Follows the paths again if a directory moves meanwhile.
+    pub(crate) async fn rename_transactional(&self, from: &[u8], to: &[u8]) -> Result<(), FsError> {
+        self.0.check_writable()?;
+        loop {
+            let source = walk(self.root(), from, Last::Entry).await?;
+            let target = walk(self.root(), to, Last::Entry).await?;
+            if rename(source, target).await? {
+                return Ok(());
+            }
+        }
+    }
+}
+
 /// Moves what `from` found to where `to` leads. False if a directory has moved since the paths were followed, so that they
 /// have to be followed again; nothing has changed then.
 #[boxed]
-pub(crate) async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<bool, FsError> {
+async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<bool, FsError> {
     let invalid = |what: &str| FsError::Invalid(what.to_owned());
     let (Some(from_name), Some(to_name)) = (&from.name, &to.name) else {
         return Err(FsError::Busy("the root directory, \".\" or \"..\"".to_owned()));
@@ -74,7 +88,7 @@ pub(crate) async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<b
         if !same(&source_now, Some(&source)) || !same(&target_now, target.as_ref()) {
             continue;
         }
-        if shared.moves.get() != from.parent.moves().min(to.parent.moves()) {
+        if shared.transactional.moves.get() != from.parent.moves().min(to.parent.moves()) {
             return Ok(false);
         }
         let mut replaced_directory = None;
@@ -111,7 +125,7 @@ pub(crate) async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<b
             (None, None) => Ok(()),
         };
         if is_directory {
-            shared.moves.set(shared.moves.get() + 1);
+            shared.transactional.moves.set(shared.transactional.moves.get() + 1);
         }
         from.parent.move_open(from_name, &to.parent, to_name);
         return cleared.map(|()| true);
