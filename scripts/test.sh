@@ -27,7 +27,6 @@ scripts/install.sh fuse3 git iproute2 openssl procps rclone
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 # These add accounts, which would take its own /etc/passwd away from a test that runs.
 if [ "$extent" = full ]; then scripts/install.sh munge slurm-client slurmctld slurmd; fi
-if [ "$extent" = full ]; then cargo +nightly --version &>/dev/null || rustup toolchain install nightly --profile minimal; fi
 
 step() {
     echo

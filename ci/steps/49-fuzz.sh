@@ -5,9 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 seconds=${1:-5}
 
-if ! cargo +nightly --version >/dev/null 2>&1; then
-    rustup toolchain install nightly --profile minimal
-fi
+# Sanitizers are unstable options, and the released toolchain ships their runtimes.
+export RUSTC_BOOTSTRAP=1
 tools=$PWD/target/tools
 PATH=$tools/bin:$PATH
 if ! command -v cargo-fuzz >/dev/null; then
@@ -15,14 +14,14 @@ if ! command -v cargo-fuzz >/dev/null; then
 fi
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/fuzz
-cargo +nightly fuzz build --dev 2>&1 | grep -E "^(warning|error)" || true
+cargo fuzz build --dev 2>&1 | grep -E "^(warning|error)" || true
 if [ "$seconds" = build ]; then exit; fi
 
 corpus=$(mktemp -d)
 trap 'rm -rf "$corpus"' EXIT
-for target in $(cargo +nightly fuzz list); do
+for target in $(cargo fuzz list); do
     mkdir -p "$corpus/$target"
-    cargo +nightly fuzz run --dev "$target" "$corpus/$target" "fuzz/seeds/$target" -- \
+    cargo fuzz run --dev "$target" "$corpus/$target" "fuzz/seeds/$target" -- \
         -max_total_time="$seconds" -max_len=4096 -print_final_stats=1 >"$corpus/log" 2>&1 || {
         cat "$corpus/log"
         exit 1
