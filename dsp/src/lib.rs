@@ -5,7 +5,7 @@
 //!
 //! The usual container is **timed**: many processes change one tree, and the targets choose the epochs. The modules describe that kind.
 //! In a **transactional** container the tree belongs to one client or job, which commits epochs. Its code is in `transactional/`.
-//! A public call checks its arguments, and then chooses between the two. Reading is shared.
+//! A public call checks its arguments, and then goes to the `Namespace` of its kind. Reading is shared.
 //!
 //! # Invariants
 //!
@@ -27,6 +27,7 @@ pub mod history;
 pub mod ids;
 mod lease;
 pub mod mount;
+mod namespace;
 pub mod scan;
 mod timed;
 mod transactional;

@@ -16,7 +16,7 @@ use super::{
     ledger::{self, AT_ONCE, EXCEEDED, GROUPS, Head, Ledger, MEMBER, USERS, Writes},
 };
 use crate::{
-    Fs, FsError,
+    Fs, FsError, accounting,
     format::{
         folder::{ALIVE, OWN_DKEY},
         layout,
@@ -75,26 +75,26 @@ impl<E: Env> Fs<Container<E>> {
     /// Gives an account limits of its own, or with `None` takes them away. They are compared with the sums of the last round at once.
     #[boxed]
     pub async fn set_limits(&self, account: Account, limits: Option<Limits>) -> Result<(), FsError> {
-        self.check_accountable()?;
+        accounting::check_accountable(self)?;
         if limits.is_some_and(|limits| limits.bytes == Some(0) || limits.files == Some(0)) {
             return Err(FsError::Invalid("a limit is at least 1".to_owned()));
         }
         if matches!(account, Account::Folder(object) if object.object_type() != ObjectType::Document) {
             return Err(FsError::Invalid("a file has no limits; name a folder".to_owned()));
         }
-        let (document, key) = (self.limits()?.document, ledger::encode(&account));
+        let (document, key) = (ledger_of_limits(self)?.document, ledger::encode(&account));
         match limits {
             Some(limits) => document.update(Epoch::MAX, LIMITS, &[(&key, &ledger::encode(&limits))]).await?,
             None => document.remove(Epoch::MAX, LIMITS, &[&key]).await?,
         }
-        while !self.list_exceeded(&self.ledger()?.head().await?).await? {}
+        while !list_exceeded(self, &accounting::ledger_of(self)?.head().await?).await? {}
         Ok(())
     }
 
     /// All users and groups that own something or have limits, the folders that have limits, and the defaults that are set.
     #[boxed]
     pub async fn quotas(&self) -> Result<Vec<Quota>, FsError> {
-        let (ledger, limited) = (self.ledger()?, self.limits()?.akeys(LIMITS).await?);
+        let (ledger, limited) = (accounting::ledger_of(self)?, ledger_of_limits(self)?.akeys(LIMITS).await?);
         let mut accounts = BTreeSet::from_iter(limited.iter().filter_map(|key| ledger::decode(key).ok()));
         for (dkey, account) in [(USERS, Account::User as fn(u32) -> Account), (GROUPS, Account::Group)] {
             let ids = ledger.akeys(dkey).await?.into_iter().filter_map(|key| key.try_into().ok());
@@ -108,7 +108,7 @@ impl<E: Env> Fs<Container<E>> {
     pub async fn quotas_of(&self, accounts: &[Account]) -> Result<Vec<Quota>, FsError> {
         let defaults = [Account::DefaultUser, Account::DefaultGroup];
         let keys = Vec::from_iter(defaults.iter().chain(accounts).map(ledger::encode));
-        let stored = self.limits()?.values(LIMITS, &keys).await?;
+        let stored = ledger_of_limits(self)?.values(LIMITS, &keys).await?;
         let limits = Vec::from_iter(stored.into_iter().map(|value| ledger::decode::<Limits>(&value?).ok()));
         let inherited = |account: Account| {
             limits[defaults.iter().position(|default| Some(*default) == account.default_account())?]
@@ -117,7 +117,7 @@ impl<E: Env> Fs<Container<E>> {
             let limits = own.or(inherited(*account)).unwrap_or_default();
             Quota { account: *account, usage, limits, is_inherited: own.is_none() }
         };
-        let usages = self.usages_of(accounts).await?;
+        let usages = usages_of(self, accounts).await?;
         Ok(accounts.iter().zip(&limits[defaults.len()..]).zip(usages).map(quota).collect())
     }
 
@@ -138,55 +138,54 @@ impl<E: Env> Fs<Container<E>> {
         let path = self.path_of_folder(folder, &Hints::default()).await?;
         Ok(path.map(|path| if path.is_empty() { b"/".to_vec() } else { path }))
     }
+}
 
-    async fn usages_of(&self, accounts: &[Account]) -> Result<Vec<Usage>, FsError> {
-        let (ledger, mut users, mut groups, mut folders) =
-            (self.ledger()?, Vec::new(), Vec::new(), Vec::new());
-        for account in accounts {
-            match *account {
-                Account::User(uid) => users.push(uid),
-                Account::Group(gid) => groups.push(gid),
-                Account::Folder(folder) => folders.push(folder),
-                Account::DefaultUser | Account::DefaultGroup => {}
+async fn usages_of<E: Env>(fs: &Fs<Container<E>>, accounts: &[Account]) -> Result<Vec<Usage>, FsError> {
+    let (ledger, mut users, mut groups, mut folders) =
+        (accounting::ledger_of(fs)?, Vec::new(), Vec::new(), Vec::new());
+    for account in accounts {
+        match *account {
+            Account::User(uid) => users.push(uid),
+            Account::Group(gid) => groups.push(gid),
+            Account::Folder(folder) => folders.push(folder),
+            Account::DefaultUser | Account::DefaultGroup => {}
+        }
+    }
+    let mut totals = Vec::new();
+    for folders in folders.chunks(AT_ONCE) {
+        for folder in join_all(folders.iter().map(|folder| ledger.folder(*folder))).await {
+            totals.push(folder?.total);
+        }
+    }
+    let [mut users, mut groups, mut totals] =
+        [ledger.sums(USERS, &users).await?, ledger.sums(GROUPS, &groups).await?, totals].map(Vec::into_iter);
+    let sums = accounts.iter().map(|account| match account {
+        Account::User(_) => users.next(),
+        Account::Group(_) => groups.next(),
+        Account::Folder(_) => totals.next(),
+        Account::DefaultUser | Account::DefaultGroup => None,
+    });
+    Ok(sums.map(|sum| sum.unwrap_or_default().usage()).collect())
+}
+
+/// Brings the list of reached limits in line with the present sums and limits. False if the head has changed.
+pub(super) async fn list_exceeded<E: Env>(fs: &Fs<Container<E>>, head: &Head) -> Result<bool, FsError> {
+    let ledger = accounting::ledger_of(fs)?;
+    let mut writes = Writes::new();
+    writes.extend(ledger.akeys(EXCEEDED).await?.into_iter().map(|key| ((EXCEEDED.to_vec(), key), None)));
+    for quota in fs.quotas().await? {
+        for resource in Resource::ALL.into_iter().filter(|resource| quota.has_reached(*resource)) {
+            let key = (EXCEEDED.to_vec(), ledger::encode(&(quota.account, resource)));
+            if writes.remove(&key).is_none() {
+                writes.insert(key, Some(MEMBER.to_vec()));
             }
         }
-        let mut totals = Vec::new();
-        for folders in folders.chunks(AT_ONCE) {
-            for folder in join_all(folders.iter().map(|folder| ledger.folder(*folder))).await {
-                totals.push(folder?.total);
-            }
-        }
-        let [mut users, mut groups, mut totals] =
-            [ledger.sums(USERS, &users).await?, ledger.sums(GROUPS, &groups).await?, totals]
-                .map(Vec::into_iter);
-        let sums = accounts.iter().map(|account| match account {
-            Account::User(_) => users.next(),
-            Account::Group(_) => groups.next(),
-            Account::Folder(_) => totals.next(),
-            Account::DefaultUser | Account::DefaultGroup => None,
-        });
-        Ok(sums.map(|sum| sum.unwrap_or_default().usage()).collect())
     }
+    ledger.store(head, &writes).await
+}
 
-    /// Brings the list of reached limits in line with the present sums and limits. False if the head has changed.
-    pub(super) async fn list_exceeded(&self, head: &Head) -> Result<bool, FsError> {
-        let ledger = self.ledger()?;
-        let mut writes = Writes::new();
-        writes.extend(ledger.akeys(EXCEEDED).await?.into_iter().map(|key| ((EXCEEDED.to_vec(), key), None)));
-        for quota in self.quotas().await? {
-            for resource in Resource::ALL.into_iter().filter(|resource| quota.has_reached(*resource)) {
-                let key = (EXCEEDED.to_vec(), ledger::encode(&(quota.account, resource)));
-                if writes.remove(&key).is_none() {
-                    writes.insert(key, Some(MEMBER.to_vec()));
-                }
-            }
-        }
-        ledger.store(head, &writes).await
-    }
-
-    fn limits(&self) -> Result<Ledger<E>, FsError> {
-        Ledger::of(&self.0.targets, layout::limits_object(), self.0.read_epoch())
-    }
+fn ledger_of_limits<E: Env>(fs: &Fs<Container<E>>) -> Result<Ledger<E>, FsError> {
+    Ledger::of(&fs.0.targets, layout::limits_object(), fs.0.read_epoch())
 }
 
 #[cfg(test)]

@@ -85,13 +85,13 @@ impl<E: Env> Fs<Container<E>> {
     /// The time of the state that the sums show, in nanoseconds since 1970. `None` until a round has ended.
     #[boxed]
     pub async fn counted_at(&self) -> Result<Option<u64>, FsError> {
-        Ok(self.ledger()?.head().await?.state.counted_at)
+        Ok(ledger_of(self)?.head().await?.state.counted_at)
     }
 
     /// All that lay below a folder in the last round; `None` until a round has ended. It costs two requests.
     #[boxed]
     pub async fn folder_usage(&self, folder: ObjectId) -> Result<Option<Usage>, FsError> {
-        let ledger = self.ledger()?;
+        let ledger = ledger_of(self)?;
         let (head, record) = both(ledger.head(), ledger.folder(folder)).await;
         let usage = record?.total.usage();
         Ok(head?.state.counted_at.map(|_| usage))
@@ -100,7 +100,7 @@ impl<E: Env> Fs<Container<E>> {
     /// The folders that a file with hard links has counted for in the last round. They need not lie above the name that a caller has.
     #[boxed]
     pub async fn folders_of_linked(&self, file: ObjectId) -> Result<Vec<Account>, FsError> {
-        let ledger = self.ledger()?;
+        let ledger = ledger_of(self)?;
         let keys = ledger.akeys(&ledger::names_key(file)).await?;
         let names = keys.iter().map(|key| tally::spot_of(key)).collect::<Result<Vec<_>, _>>()?;
         let (mut next, mut folders) = (tally::oldest(names.iter()), Vec::new());
@@ -111,17 +111,17 @@ impl<E: Env> Fs<Container<E>> {
         }
         Ok(folders)
     }
+}
 
-    fn ledger(&self) -> Result<Ledger<E>, FsError> {
-        Ledger::open(&self.0.targets, self.0.read_epoch())
-    }
+fn ledger_of<E: Env>(fs: &Fs<Container<E>>) -> Result<Ledger<E>, FsError> {
+    Ledger::open(&fs.0.targets, fs.0.read_epoch())
+}
 
-    fn env(&self) -> E {
-        self.0.targets.handle().objects().env().clone()
-    }
+fn env_of<E: Env>(fs: &Fs<Container<E>>) -> E {
+    fs.0.targets.handle().objects().env().clone()
+}
 
-    fn check_accountable(&self) -> Result<(), FsError> {
-        self.0.check_writable()?;
-        self.0.require(TimedOnly::Accounting)
-    }
+fn check_accountable<E: Env>(fs: &Fs<Container<E>>) -> Result<(), FsError> {
+    fs.0.check_writable()?;
+    fs.0.require(TimedOnly::Accounting)
 }

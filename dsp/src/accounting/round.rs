@@ -22,7 +22,11 @@ use super::{
     ledger::{Head, Ledger, Pin, State},
     tally::Tallied,
 };
-use crate::{Fs, FsError, history::is_gone};
+use crate::{
+    Fs, FsError, accounting,
+    accounting::{limits, tally},
+    history::is_gone,
+};
 
 const PREFIX: &str = "daos-account-";
 /// Steps of one call. It needs more than five only if other jobs keep taking its snapshots away.
@@ -83,7 +87,7 @@ impl<E: Env> Fs<Container<E>> {
     /// It may be cut off at any time, and may run in several processes at once.
     #[boxed]
     pub async fn account(&self, report: &mut dyn FnMut(u64)) -> Result<Round, FsError> {
-        let mut job = self.job().await?;
+        let mut job = job(self).await?;
         let outcome = job.run(report).await;
         if outcome.as_ref().is_err_and(|error| error.errno() == Status::NO_SPACE.0) {
             job.release(Epoch::MAX).await?;
@@ -94,7 +98,7 @@ impl<E: Env> Fs<Container<E>> {
     /// Has the next round count everything again. The sums stay until then.
     #[boxed]
     pub async fn distrust_sums(&self) -> Result<(), FsError> {
-        let job = self.job().await?;
+        let job = job(self).await?;
         while !job.forget_snapshots(&job.ledger.head().await?).await? {}
         Ok(())
     }
@@ -102,18 +106,9 @@ impl<E: Env> Fs<Container<E>> {
     /// Removes the sums and the snapshot of accounting. Limits stay, and have no effect until the next round.
     #[boxed]
     pub async fn stop_accounting(&self) -> Result<(), FsError> {
-        let job = self.job().await?;
+        let job = job(self).await?;
         job.ledger.document.punch(Epoch::MAX).await?;
         job.release(Epoch::MAX).await
-    }
-
-    async fn job(&self) -> Result<Job<'_, E>, FsError> {
-        self.check_accountable()?;
-        if self.0.targets.handle().copy_state().await.map_err(failed)?.is_some() {
-            let message = "the container is a read-only copy, and shows the sums of its source".to_owned();
-            return Err(failed(DsmError::Refused { status: Status::READ_ONLY, message }));
-        }
-        Ok(Job { fs: self, ledger: self.ledger()?, round: Round::default(), wanted: None })
     }
 }
 
@@ -158,16 +153,16 @@ impl<E: Env> Job<'_, E> {
         if let Some(wanted) = self.wanted {
             return Ok(base >= wanted);
         }
-        if self.fs.has_changed_since(base).await? {
+        if tally::has_changed_since(self.fs, base).await? {
             return Ok(false);
         }
         // Mounts may have gathered changes.
         self.fs.0.targets.handle().settle(Epoch::MAX, true).await.map_err(failed)?;
-        Ok(!self.fs.has_changed_since(base).await?)
+        Ok(!tally::has_changed_since(self.fs, base).await?)
     }
 
     async fn begin(&mut self, head: &Head) -> Result<(), FsError> {
-        let (tag, time) = (self.fs.env().rng().next_u64(), self.fs.0.now());
+        let (tag, time) = (accounting::env_of(self.fs).rng().next_u64(), self.fs.0.now());
         let name = name_of(tag).parse().expect("a prefix and digits are a label");
         let epoch =
             self.fs.0.targets.handle().snapshot_create_named(Epoch::MAX, Some(name)).await.map_err(failed)?;
@@ -180,9 +175,10 @@ impl<E: Env> Job<'_, E> {
 
     async fn count(&mut self, head: &Head, pending: Pin, report: &mut dyn FnMut(u64)) -> Result<(), FsError> {
         let (fs, base) = (self.fs, head.state.base.filter(|_| !head.state.is_torn));
-        let sums_at = if fs.env().has_defect(COUNTED_TWICE) { Epoch::MAX } else { pending.epoch };
+        let sums_at =
+            if accounting::env_of(fs).has_defect(COUNTED_TWICE) { Epoch::MAX } else { pending.epoch };
         let changes = match base {
-            Some(base) => match fs.tally([base.epoch, pending.epoch], sums_at, report).await {
+            Some(base) => match tally::tally(fs, [base.epoch, pending.epoch], sums_at, report).await {
                 Err(FsError::Corrupt(_)) => None,
                 tallied => Some(tallied?).filter(|tallied| !tallied.is_torn),
             },
@@ -190,12 +186,15 @@ impl<E: Env> Job<'_, E> {
         };
         let (kind, Tallied { writes, is_torn, records }) = match changes {
             Some(changes) => (RoundKind::Changes, changes),
-            None => (RoundKind::Everything, fs.tally([Epoch::ZERO, pending.epoch], sums_at, report).await?),
+            None => (
+                RoundKind::Everything,
+                tally::tally(fs, [Epoch::ZERO, pending.epoch], sums_at, report).await?,
+            ),
         };
         let done =
             State { base: Some(pending), pending: None, is_torn, counted_at: Some(pending.time), nonce: 0 };
         if self.ledger.store(head, &writes).await?
-            && fs.list_exceeded(head).await?
+            && limits::list_exceeded(fs, head).await?
             && self.change(head, done).await?
         {
             self.round.kind = self.round.kind.max(kind);
@@ -211,7 +210,7 @@ impl<E: Env> Job<'_, E> {
 
     /// False if another job has changed the head.
     async fn change(&self, head: &Head, state: State) -> Result<bool, FsError> {
-        let next = Head::of(State { nonce: self.fs.env().rng().next_u64(), ..state });
+        let next = Head::of(State { nonce: accounting::env_of(self.fs).rng().next_u64(), ..state });
         self.ledger.store(head, &next.write()).await
     }
 
@@ -235,4 +234,13 @@ impl<E: Env> Job<'_, E> {
             _ => Ok(()),
         }
     }
+}
+
+async fn job<E: Env>(fs: &Fs<Container<E>>) -> Result<Job<'_, E>, FsError> {
+    accounting::check_accountable(fs)?;
+    if fs.0.targets.handle().copy_state().await.map_err(failed)?.is_some() {
+        let message = "the container is a read-only copy, and shows the sums of its source".to_owned();
+        return Err(failed(DsmError::Refused { status: Status::READ_ONLY, message }));
+    }
+    Ok(Job { fs, ledger: accounting::ledger_of(fs)?, round: Round::default(), wanted: None })
 }

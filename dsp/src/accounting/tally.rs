@@ -19,9 +19,8 @@ use super::{
     ledger::{self, AT_ONCE, EXCEEDED, GROUPS, HEAD, Ledger, MEMBER, OPEN, Sum, USERS, Writes},
 };
 use crate::{
-    FileType, Fs, FsError, Inode,
-    directory::entry::fetch_entry,
-    directory::entry::pointer_of,
+    FileType, Fs, FsError, Inode, accounting,
+    directory::entry::{fetch_entry, pointer_of},
     format::{
         folder::{OWN_DKEY, PARTS},
         inode::{InodeInternals, akeys_without_data},
@@ -87,96 +86,6 @@ struct Tally<'a, E: Env> {
     records: u64,
 }
 
-impl<E: Env> Fs<Container<E>> {
-    /// Compares two snapshots; the first may be 0. `sums_at` is an epoch in which the ledger shows the first one.
-    #[boxed]
-    pub(super) async fn tally(
-        &self,
-        epochs: [Epoch; 2],
-        sums_at: Epoch,
-        report: &mut dyn FnMut(u64),
-    ) -> Result<Tallied, FsError> {
-        let is_first = epochs[0] == Epoch::ZERO;
-        let ledger = Ledger::open(&self.0.targets, if is_first { Epoch::ZERO } else { sums_at })?;
-        let (users, groups, folders, linked, open, replaced, writes, records) = Default::default();
-        let mut tally = Tally {
-            fs: self,
-            epochs,
-            ledger,
-            users,
-            groups,
-            folders,
-            linked,
-            open,
-            replaced,
-            writes,
-            records,
-        };
-        let was_open = tally.ledger.akeys(OPEN).await?;
-        if !self.env().has_defect(UNCOUNTED_GROWTH) {
-            tally.open = was_open.iter().map(|key| spot_of(key)).collect::<Result<_, _>>()?;
-        }
-        for side in &SIDES[usize::from(is_first)..] {
-            tally.pass(*side, report).await?;
-        }
-        tally.count_open(was_open).await?;
-        tally.count_linked().await?;
-        tally.finish().await
-    }
-
-    /// Whether the sums of `base` may differ from those of the present, or a limit has changed.
-    pub(super) async fn has_changed_since(&self, base: Epoch) -> Result<bool, FsError> {
-        let compared = Compared { from: base, to: Epoch::MAX, among: Among::Keyed, value_bytes_max: 0 };
-        let mut list = ChangeList::new(&self.0.targets, compared, Default::default());
-        while let page @ [_, ..] = &list.next().await?[..] {
-            if page.iter().any(|one| self.has_inodes(one.object) || one.object == layout::limits_object()) {
-                return Ok(true);
-            }
-        }
-        let has_grown = async |key: &Vec<u8>| {
-            let spot = spot_of(key)?;
-            let (before, after) = both(self.exact_at(&spot, base), self.exact_at(&spot, Epoch::MAX)).await;
-            Ok::<_, FsError>(before? != after?)
-        };
-        for keys in self.ledger()?.akeys(OPEN).await?.chunks(AT_ONCE) {
-            for has_grown in join_all(keys.iter().map(has_grown)).await {
-                if has_grown? {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
-    }
-
-    /// Whether an object is a folder, a part of one, the orphans, or the table of links.
-    fn has_inodes(&self, object: ObjectId) -> bool {
-        let orphans = layout::orphans_object(self.superblock().options.directory_class);
-        object.object_type() == ObjectType::Document
-            && (layout::is_folder(object) || [orphans, self.0.links.id()].contains(&object))
-    }
-
-    /// `None` if the entry is damaged. Such an entry counts in no state.
-    async fn stored_at(&self, (document, name): &Spot, epoch: Epoch) -> Result<Option<Stored>, FsError> {
-        let document = Document::open(&self.0.targets, *document)?;
-        match fetch_entry(self.0.form(), &document, epoch, name, akeys_without_data()).await {
-            Err(FsError::Corrupt(_)) => Ok(None),
-            stored => stored.map(Some),
-        }
-    }
-
-    /// The inode that lies at a spot, with its true size.
-    async fn exact_at(&self, spot: &Spot, epoch: Epoch) -> Result<Option<Inode>, FsError> {
-        let stored = if epoch == Epoch::ZERO { None } else { self.stored_at(spot, epoch).await? };
-        let Some(mut inode) = stored.and_then(|stored| Inode::decode(&stored).ok()?) else { return Ok(None) };
-        if is_open(&inode)
-            && let Ok(array) = Array::open(&self.0.targets, inode.object)
-        {
-            inode.size = inode.size.max(array.size(epoch).await?);
-        }
-        Ok(Some(inode))
-    }
-}
-
 fn is_open(inode: &Inode) -> bool {
     inode.is_being_written() && inode.file_type == FileType::File
 }
@@ -193,7 +102,7 @@ impl<E: Env> Tally<'_, E> {
             && !page.is_empty()
         {
             let mut unread = Vec::new();
-            self.records += page.iter().filter(|one| fs.has_inodes(one.object)).count() as u64;
+            self.records += page.iter().filter(|one| has_inodes(fs, one.object)).count() as u64;
             for Difference { object, dkey, akey, content } in page {
                 if object == layout::sums_object() && from == Epoch::ZERO {
                     self.replaced.insert((dkey, akey), content);
@@ -201,7 +110,7 @@ impl<E: Env> Tally<'_, E> {
                 }
                 let spot = (object, dkey);
                 match (fs.0.form(), &akey[..], content) {
-                    _ if !fs.has_inodes(object) => {}
+                    _ if !has_inodes(fs, object) => {}
                     (_, PARTS, content) if spot.1 == OWN_DKEY => {
                         self.count_parts(side, object, content).await?
                     }
@@ -219,7 +128,7 @@ impl<E: Env> Tally<'_, E> {
             }
             for spots in unread.chunks(AT_ONCE) {
                 for (spot, stored) in
-                    spots.iter().zip(join_all(spots.iter().map(|at| fs.stored_at(at, to))).await)
+                    spots.iter().zip(join_all(spots.iter().map(|at| stored_at(fs, at, to))).await)
                 {
                     stored?.inspect(|stored| self.count_entry(side, spot.clone(), stored));
                 }
@@ -279,7 +188,7 @@ impl<E: Env> Tally<'_, E> {
 
     /// The inode at a spot in each state.
     async fn inodes_at(&self, spot: &Spot) -> Result<[Option<Inode>; 2], FsError> {
-        let [before, after] = self.epochs.map(|epoch| self.fs.exact_at(spot, epoch));
+        let [before, after] = self.epochs.map(|epoch| exact_at(self.fs, spot, epoch));
         let (before, after) = both(before, after).await;
         Ok([before?, after?])
     }
@@ -358,4 +267,89 @@ impl<E: Env> Tally<'_, E> {
         }
         Ok(Tallied { writes: self.writes, is_torn, records: self.records })
     }
+}
+
+/// Compares two snapshots; the first may be 0. `sums_at` is an epoch in which the ledger shows the first one.
+#[boxed]
+pub(super) async fn tally<E: Env>(
+    fs: &Fs<Container<E>>,
+    epochs: [Epoch; 2],
+    sums_at: Epoch,
+    report: &mut dyn FnMut(u64),
+) -> Result<Tallied, FsError> {
+    let is_first = epochs[0] == Epoch::ZERO;
+    let ledger = Ledger::open(&fs.0.targets, if is_first { Epoch::ZERO } else { sums_at })?;
+    let (users, groups, folders, linked, open, replaced, writes, records) = Default::default();
+    let mut tally =
+        Tally { fs, epochs, ledger, users, groups, folders, linked, open, replaced, writes, records };
+    let was_open = tally.ledger.akeys(OPEN).await?;
+    if !accounting::env_of(fs).has_defect(UNCOUNTED_GROWTH) {
+        tally.open = was_open.iter().map(|key| spot_of(key)).collect::<Result<_, _>>()?;
+    }
+    for side in &SIDES[usize::from(is_first)..] {
+        tally.pass(*side, report).await?;
+    }
+    tally.count_open(was_open).await?;
+    tally.count_linked().await?;
+    tally.finish().await
+}
+
+/// Whether the sums of `base` may differ from those of the present, or a limit has changed.
+pub(super) async fn has_changed_since<E: Env>(fs: &Fs<Container<E>>, base: Epoch) -> Result<bool, FsError> {
+    let compared = Compared { from: base, to: Epoch::MAX, among: Among::Keyed, value_bytes_max: 0 };
+    let mut list = ChangeList::new(&fs.0.targets, compared, Default::default());
+    while let page @ [_, ..] = &list.next().await?[..] {
+        if page.iter().any(|one| has_inodes(fs, one.object) || one.object == layout::limits_object()) {
+            return Ok(true);
+        }
+    }
+    let has_grown = async |key: &Vec<u8>| {
+        let spot = spot_of(key)?;
+        let (before, after) = both(exact_at(fs, &spot, base), exact_at(fs, &spot, Epoch::MAX)).await;
+        Ok::<_, FsError>(before? != after?)
+    };
+    for keys in accounting::ledger_of(fs)?.akeys(OPEN).await?.chunks(AT_ONCE) {
+        for has_grown in join_all(keys.iter().map(has_grown)).await {
+            if has_grown? {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Whether an object is a folder, a part of one, the orphans, or the table of links.
+fn has_inodes<E: Env>(fs: &Fs<Container<E>>, object: ObjectId) -> bool {
+    let orphans = layout::orphans_object(fs.superblock().options.directory_class);
+    object.object_type() == ObjectType::Document
+        && (layout::is_folder(object) || [orphans, fs.0.links.id()].contains(&object))
+}
+
+/// `None` if the entry is damaged. Such an entry counts in no state.
+async fn stored_at<E: Env>(
+    fs: &Fs<Container<E>>,
+    (document, name): &Spot,
+    epoch: Epoch,
+) -> Result<Option<Stored>, FsError> {
+    let document = Document::open(&fs.0.targets, *document)?;
+    match fetch_entry(fs.0.form(), &document, epoch, name, akeys_without_data()).await {
+        Err(FsError::Corrupt(_)) => Ok(None),
+        stored => stored.map(Some),
+    }
+}
+
+/// The inode that lies at a spot, with its true size.
+async fn exact_at<E: Env>(
+    fs: &Fs<Container<E>>,
+    spot: &Spot,
+    epoch: Epoch,
+) -> Result<Option<Inode>, FsError> {
+    let stored = if epoch == Epoch::ZERO { None } else { stored_at(fs, spot, epoch).await? };
+    let Some(mut inode) = stored.and_then(|stored| Inode::decode(&stored).ok()?) else { return Ok(None) };
+    if is_open(&inode)
+        && let Ok(array) = Array::open(&fs.0.targets, inode.object)
+    {
+        inode.size = inode.size.max(array.size(epoch).await?);
+    }
+    Ok(Some(inode))
 }

@@ -17,7 +17,7 @@ use super::{
     Account,
     ledger::{self, EXCEEDED},
 };
-use crate::{Fs, FsError};
+use crate::{Fs, FsError, accounting};
 
 const GOOD_FOR: Duration = Duration::from_secs(2);
 /// How long writers wait for a new list. Then they go on with the old one, so a silent target holds up no other.
@@ -93,7 +93,14 @@ impl<E: Env> Watch<E> {
     /// A watch of this file system. No request is made.
     pub fn new(fs: &Fs<Container<E>>) -> Self {
         let (exceeded, good_until, awaited_until, read) = Default::default();
-        Self(Rc::new(Inner { env: fs.env(), fs: fs.clone(), exceeded, good_until, awaited_until, read }))
+        Self(Rc::new(Inner {
+            env: accounting::env_of(fs),
+            fs: fs.clone(),
+            exceeded,
+            good_until,
+            awaited_until,
+            read,
+        }))
     }
 
     /// The list, two seconds old at most. If it cannot be read, it is the last one that could.
@@ -112,7 +119,7 @@ impl<E: Env> Watch<E> {
         let until = inner.awaited_until.get().unwrap_or(clock.now() + PATIENCE);
         if inner.awaited_until.replace(Some(until)).is_none() {
             self.0.env.scheduler().spawn(Class::Foreground, "read the reached limits", async move {
-                if let Ok(keys) = async { inner.fs.ledger()?.akeys(EXCEEDED).await }.await {
+                if let Ok(keys) = async { accounting::ledger_of(&inner.fs)?.akeys(EXCEEDED).await }.await {
                     let exceeded = keys.iter().filter_map(|key| ledger::decode(key).ok()).collect();
                     inner.exceeded.replace(Rc::new(Exceeded(exceeded)));
                 }

@@ -9,7 +9,7 @@ use daos_xstream::boxed;
 
 use crate::{
     Changes, Directory, File, FsError,
-    directory::{Place, path::check_name},
+    directory::{Place, attributes, path::check_name},
     error::shown,
     format::{inode::akeys_without_data, layout::akey},
     fs::{Shared, Store},
@@ -132,7 +132,7 @@ impl<T: Store> Directory<T> {
         presence: Presence,
     ) -> Result<(), FsError> {
         check_name(name)?;
-        self.change_attributes(name, Some(object), &Changes::of_xattr(attribute, presence)).await
+        attributes::change_attributes(self, name, Some(object), &Changes::of_xattr(attribute, presence)).await
     }
 
     /// Extended attributes of the directory itself.
@@ -157,7 +157,7 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn extended_attributes(&self) -> Result<ExtendedAttributes, FsError> {
         let file = &self.0;
-        file.wherever(async |place| file.shared.extended_attributes(place, file.object()).await).await
+        file.tracker.wherever(async |place| file.shared.extended_attributes(place, file.object()).await).await
     }
 
     /// Sets an extended attribute of the file, wherever others have moved it; `None` removes it.

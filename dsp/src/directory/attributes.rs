@@ -4,7 +4,10 @@ use daos_types::ObjectId;
 use daos_xstream::boxed;
 
 use super::Directory;
-use crate::{Changes, FsError, SetAttributes, directory::path::check_name, error::shown, fs::Store};
+use crate::{
+    Changes, FsError, SetAttributes, directory::path::check_name, error::shown, fs::Store,
+    namespace::in_namespace,
+};
 
 impl<T: Store> Directory<T> {
     /// Changes attributes of an entry; links are not followed.
@@ -17,7 +20,7 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn apply(&self, name: &[u8], changes: &Changes) -> Result<(), FsError> {
         check_name(name)?;
-        self.change_attributes(name, None, changes).await
+        change_attributes(self, name, None, changes).await
     }
 
     /// As [`set_attributes`](Self::set_attributes), but only if the entry still is this one.
@@ -28,22 +31,7 @@ impl<T: Store> Directory<T> {
         object: ObjectId,
         set: SetAttributes,
     ) -> Result<(), FsError> {
-        self.change_attributes(name, Some(object), &set.into()).await
-    }
-
-    pub(crate) async fn change_attributes(
-        &self,
-        name: &[u8],
-        object: Option<ObjectId>,
-        changes: &Changes,
-    ) -> Result<(), FsError> {
-        let shared = &self.shared;
-        shared.check_class(changes.options.unwrap_or_default())?;
-        if !shared.is_timed() {
-            return self.change_entry_transactional(name, object, changes).await;
-        }
-        shared.check_writable()?;
-        shared.change_timed(&self.place_of(name), object, changes, shared.now()).await
+        change_attributes(self, name, Some(object), &set.into()).await
     }
 
     /// Changes attributes of the directory itself.
@@ -61,11 +49,19 @@ impl<T: Store> Directory<T> {
         if changes.size.is_some() {
             return Err(FsError::IsADirectory(shown(&place.dkey)));
         }
-        match shared.is_timed() {
-            true => shared.change_timed(place, Some(self.object()), changes, shared.now()).await?,
-            false => self.change_own_transactional(changes).await?,
-        }
+        in_namespace!(shared, change_own(self, changes).await)?;
         self.handed_on().update(|before| changes.options.unwrap_or(before));
         Ok(())
     }
+}
+
+pub(crate) async fn change_attributes<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    object: Option<ObjectId>,
+    changes: &Changes,
+) -> Result<(), FsError> {
+    let shared = &directory.shared;
+    shared.check_class(changes.options.unwrap_or_default())?;
+    in_namespace!(shared, change_entry(directory, name, object, changes).await)
 }

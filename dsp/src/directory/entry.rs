@@ -174,8 +174,8 @@ impl<T: Store> Shared<T> {
         place: &Place<T>,
         fetch: impl AsyncFn(&Place<T>) -> Result<Stored, FsError>,
     ) -> Result<Option<(Place<T>, Stored)>, FsError> {
-        let mut is_spread = self.known_parts(place.document.id()).is_some();
-        let mut at = self.place_of_new(place);
+        let mut is_spread = self.parts.known(place.document.id()).is_some();
+        let mut at = self.parts.place_of_new(place);
         let mut has_asked_folder = false;
         loop {
             let stored = fetch(&at).await?;
@@ -185,7 +185,7 @@ impl<T: Store> Shared<T> {
             let is_folder = at.document.id() == place.document.id();
             at = match (is_folder, is_spread) {
                 (false, _) if !has_asked_folder => place.clone(),
-                (true, false) => match self.parts_of(&place.document).await? {
+                (true, false) => match self.parts.of(&place.document).await? {
                     Some(parts) => parts.place_of(&place.dkey),
                     None => return Ok(None),
                 },

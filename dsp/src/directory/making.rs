@@ -12,17 +12,17 @@ use crate::{
     error::shown,
     file::FILE_BYTES_MAX,
     format::{
-        folder::Touch,
         inode::InodeInternals,
         layout::{FileOptions, akey},
     },
     fs::Store,
+    namespace::in_namespace,
     timed::{Taken, uses::InUse},
 };
 
 /// What the maker of an entry knows of whether its name is free.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Free {
+pub(crate) enum Free {
     Known,
     Unknown(Taken),
 }
@@ -41,7 +41,8 @@ impl<T: Store> Directory<T> {
         name: &[u8],
         attributes: Attributes,
     ) -> Result<(File<T>, Inode), FsError> {
-        self.make_file(
+        make_file(
+            self,
             name,
             &NewEntry::new(Kind::File, attributes),
             (&[], 0),
@@ -80,7 +81,7 @@ impl<T: Store> Directory<T> {
             return Err(FsError::Invalid(format!("{}: only a regular file has bytes", shown(name))));
         }
         let free = if fresh { Free::Known } else { Free::Unknown(Taken::Checked) };
-        Ok(self.make_file(name, new, (first, size), (free, size != first.len() as u64)).await?.0)
+        Ok(make_file(self, name, new, (first, size), (free, size != first.len() as u64)).await?.0)
     }
 
     /// Makes an empty file, or opens whatever has the name, as `O_CREAT` does. Links are not followed.
@@ -93,7 +94,7 @@ impl<T: Store> Directory<T> {
     ) -> Result<(Opened<T>, Inode, bool), FsError> {
         let (new, mut taken) = (NewEntry::new(Kind::File, attributes), Taken::Presumed);
         loop {
-            match self.make_file(name, &new, (&[], 0), (Free::Unknown(taken), true)).await {
+            match make_file(self, name, &new, (&[], 0), (Free::Unknown(taken), true)).await {
                 Err(FsError::Exists(_)) => {}
                 made => return made.map(|(file, inode)| (Opened::File(file), inode, true)),
             }
@@ -103,27 +104,6 @@ impl<T: Store> Directory<T> {
                 found => return found.map(|(opened, inode)| (opened, inode, false)),
             }
         }
-    }
-
-    async fn make_file(
-        &self,
-        name: &[u8],
-        new: &NewEntry,
-        (first, size): (&[u8], u64),
-        (free, uses): (Free, bool),
-    ) -> Result<(File<T>, Inode), FsError> {
-        let (shared, length) = (&self.shared, first.len() as u64);
-        if length > shared.first_block() || length > size || size > FILE_BYTES_MAX {
-            return Err(FsError::TooLarge(shown(name)));
-        }
-        let (xattrs, mut inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
-        // The writes that follow need no change of the entry for their mark.
-        inode.size = size;
-        inode.set_writing(shared.is_timed() && size > shared.first_block());
-        let in_use = (uses && shared.tells_uses()).then(|| shared.use_of(inode.object));
-        shared.end_uses_soon();
-        let at = self.insert(name, &inode, (first, &xattrs), (free, in_use.as_deref())).await?;
-        Ok((File::made_with(shared, at, (&inode, &beside(&inode, first, &xattrs)), in_use)?, inode))
     }
 
     /// Makes a directory.
@@ -162,61 +142,13 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn make(&self, name: &[u8], new: &NewEntry) -> Result<Inode, FsError> {
         let (xattrs, inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
-        self.insert(name, &inode, (&[], &xattrs), (Free::Unknown(Taken::Checked), None)).await?;
+        insert(self, name, &inode, (&[], &xattrs), (Free::Unknown(Taken::Checked), None)).await?;
         Ok(inode)
     }
 
     /// The inode of an entry that is to be made, with a new object ID.
     pub(crate) async fn new_inode(&self, name: &[u8], new: &NewEntry) -> Result<Inode, FsError> {
-        self.new_inode_with(name, new, None).await
-    }
-
-    /// The same with the object ID of an earlier call, if one is given.
-    pub(crate) async fn new_inode_with(
-        &self,
-        name: &[u8],
-        new: &NewEntry,
-        reserved: Option<ObjectId>,
-    ) -> Result<Inode, FsError> {
-        let (shared, link) = (&self.shared, new.link()?);
-        // What the folder says was checked when it was said.
-        shared.check_class(new.attributes.options)?;
-        let mut options = new.attributes.options.or(self.handed_on().get());
-        let at = shared.place_of_new(&self.place_of(name));
-        let object = match (reserved, new.kind) {
-            (Some(object), _) => object,
-            (_, Kind::Directory) => shared.new_directory().await?,
-            (_, Kind::File) => shared.new_file(options, &at).await?,
-            _ => shared.new_file(FileOptions::default(), &at).await?,
-        };
-        if new.kind != Kind::Directory {
-            // Its object ID says class and threshold.
-            options = FileOptions { chunk_bytes: options.chunk_bytes, ..FileOptions::default() };
-        }
-        let mut inode = Inode::new(new.kind, Attributes { options, ..new.attributes }, object, shared.now());
-        (inode.size, inode.link) = (link.as_ref().map_or(0, |link| link.len() as u64), link);
-        inode.set_device(new.device);
-        inode.set_file_flags(new.file_flags);
-        inode.set_counted(new.counted);
-        inode.set_times(new.accessed, new.modified)?;
-        Ok(inode)
-    }
-
-    async fn insert(
-        &self,
-        name: &[u8],
-        inode: &Inode,
-        (first, xattrs): (&[u8], &[u8]),
-        (free, in_use): (Free, Option<&InUse>),
-    ) -> Result<Place<T>, FsError> {
-        check_name(name)?;
-        let extra = beside(inode, first, xattrs);
-        if !self.shared.is_timed() {
-            return self.insert_transactional(name, inode, &extra, free == Free::Known).await;
-        }
-        let taken = if let Free::Unknown(taken) = free { taken } else { Taken::Checked };
-        let manner = (in_use, Touch::at(inode.changed));
-        self.insert_unless_taken(name, inode, (&extra, &[]), manner, taken).await
+        new_inode_with(self, name, new, None).await
     }
 }
 
@@ -228,4 +160,68 @@ pub(crate) fn beside<'a>(inode: &'a Inode, first: &'a [u8], xattrs: &'a [u8]) ->
         (akey::XATTRS, xattrs),
     ];
     records.into_iter().filter(|(_, value)| !value.is_empty()).collect()
+}
+
+async fn make_file<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    new: &NewEntry,
+    (first, size): (&[u8], u64),
+    (free, uses): (Free, bool),
+) -> Result<(File<T>, Inode), FsError> {
+    let (shared, length) = (&directory.shared, first.len() as u64);
+    if length > shared.first_block() || length > size || size > FILE_BYTES_MAX {
+        return Err(FsError::TooLarge(shown(name)));
+    }
+    let (xattrs, mut inode) = (xattrs::encode_new(&new.xattrs)?, directory.new_inode(name, new).await?);
+    // The writes that follow need no change of the entry for their mark.
+    inode.size = size;
+    inode.set_writing(shared.is_timed() && size > shared.first_block());
+    let in_use = (uses && shared.tells_uses()).then(|| shared.uses.use_of(inode.object));
+    shared.uses.end_uses_soon();
+    let at = insert(directory, name, &inode, (first, &xattrs), (free, in_use.as_deref())).await?;
+    Ok((File::made_with(shared, at, (&inode, &beside(&inode, first, &xattrs)), in_use)?, inode))
+}
+
+/// The same with the object ID of an earlier call, if one is given.
+pub(crate) async fn new_inode_with<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    new: &NewEntry,
+    reserved: Option<ObjectId>,
+) -> Result<Inode, FsError> {
+    let (shared, link) = (&directory.shared, new.link()?);
+    // What the folder says was checked when it was said.
+    shared.check_class(new.attributes.options)?;
+    let mut options = new.attributes.options.or(directory.handed_on().get());
+    let at = shared.parts.place_of_new(&directory.place_of(name));
+    let object = match (reserved, new.kind) {
+        (Some(object), _) => object,
+        (_, Kind::Directory) => shared.new_directory().await?,
+        (_, Kind::File) => shared.new_file(options, &at).await?,
+        _ => shared.new_file(FileOptions::default(), &at).await?,
+    };
+    if new.kind != Kind::Directory {
+        // Its object ID says class and threshold.
+        options = FileOptions { chunk_bytes: options.chunk_bytes, ..FileOptions::default() };
+    }
+    let mut inode = Inode::new(new.kind, Attributes { options, ..new.attributes }, object, shared.now());
+    (inode.size, inode.link) = (link.as_ref().map_or(0, |link| link.len() as u64), link);
+    inode.set_device(new.device);
+    inode.set_file_flags(new.file_flags);
+    inode.set_counted(new.counted);
+    inode.set_times(new.accessed, new.modified)?;
+    Ok(inode)
+}
+
+async fn insert<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    inode: &Inode,
+    (first, xattrs): (&[u8], &[u8]),
+    manner: (Free, Option<&InUse>),
+) -> Result<Place<T>, FsError> {
+    check_name(name)?;
+    let extra = beside(inode, first, xattrs);
+    in_namespace!(directory.shared, insert(directory, name, (inode, &extra), manner).await)
 }

@@ -4,30 +4,32 @@ use std::{cell::Cell, rc::Rc};
 
 use daos_dsr::client::{Anchor, Change, Document, ObjectAddress, Page, Punch, Step, TargetObjects};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::{Time, boxed, join_all};
+use daos_xstream::{boxed, join_all};
 
 use crate::{
     ExtendedAttributes, File, FileType, FsError, Inode,
     attributes::xattrs,
-    directory::{entry::Read, path::check_name},
+    directory::path::check_name,
     error::shown,
     file::WHOLE_FILE_BYTES_MAX,
     format::{
-        folder::{OWN_DKEY, Touch},
+        folder::OWN_DKEY,
         inode::{AKEYS, ALL, akeys_without_data},
         layout::FileOptions,
     },
     fs::{Shared, Store},
-    timed::attempts::Attempts,
+    namespace::in_namespace,
+    timed::spread,
 };
 
-mod attributes;
+pub(crate) mod attributes;
 pub(crate) mod entry;
 pub(crate) mod making;
 pub(crate) mod opened;
 mod parents;
 pub(crate) mod path;
 mod removal;
+pub(crate) mod stat;
 pub(crate) mod visited;
 
 /// Where attributes are stored: a dkey of a document.
@@ -165,44 +167,14 @@ impl<T: Store> Directory<T> {
         let (object, akeys) = (Some(self.object()), akeys_without_data());
         let inode = self.shared.read_existing(&self.place, object, self.read_epoch(), akeys).await?.inode;
         self.handed_on().set(inode.options);
-        self.with_own_times(inode).await
-    }
-
-    /// The attributes, with the times that a directory has.
-    async fn with_own_times(&self, mut inode: Inode) -> Result<Inode, FsError> {
-        if self.shared.is_timed() && inode.file_type == FileType::Directory {
-            self.shared.own_times(inode.object).await?.apply(&mut inode);
-        }
-        Ok(inode)
-    }
-
-    /// The same, with the size that a file being written has by now. The entry `name` was asked for after the moment `asked`.
-    /// [`FsError::NotFound`] if the file has lost that name meanwhile.
-    pub(crate) async fn exact(&self, name: &[u8], mut inode: Inode, asked: Time) -> Result<Inode, FsError> {
-        if inode.is_being_written() {
-            self.shared.size_at(&self.place_of(name), (&inode, asked)).await?.apply(&mut inode);
-        }
-        self.with_own_times(inode).await
-    }
-
-    /// The same without a second look at the entry, for callers that do not mind a cut meanwhile.
-    pub(crate) async fn completed(&self, inode: Inode) -> Result<Inode, FsError> {
-        self.exact(b"", inode, Time::NEVER).await
-    }
-
-    /// The entry of a name, with its [`exact`](Self::exact) attributes.
-    async fn exact_entry(&self, name: &[u8], akeys: &[&'static [u8]]) -> Result<Option<Read<T>>, FsError> {
-        let Some(found) = self.shared.read_with_size(&self.place_of(name), akeys).await? else {
-            return Ok(None);
-        };
-        Ok(Some(Read { inode: self.with_own_times(found.inode).await?, ..found }))
+        stat::with_own_times(self, inode).await
     }
 
     /// Attributes of an entry; links are not followed.
     #[boxed]
     pub async fn stat(&self, name: &[u8]) -> Result<Inode, FsError> {
         check_name(name)?;
-        let found = self.exact_entry(name, akeys_without_data()).await?;
+        let found = stat::exact_entry(self, name, akeys_without_data()).await?;
         found.map(|found| found.inode).ok_or_else(|| FsError::NotFound(shown(name)))
     }
 
@@ -224,27 +196,9 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn open(&self, name: &[u8]) -> Result<File<T>, FsError> {
         check_name(name)?;
-        match self.look_up_to_open(name).await? {
+        match opened::look_up_to_open(self, name).await? {
             (_, Some(file)) => Ok(file),
-            (inode, None) => Ok(self.open_found(name, inode).await?.0),
-        }
-    }
-
-    /// Opens a file that was found under this name. Others may remove or replace it meanwhile, so its inode comes with it.
-    #[boxed]
-    pub(crate) async fn open_found(
-        &self,
-        name: &[u8],
-        mut inode: Inode,
-    ) -> Result<(File<T>, Inode), FsError> {
-        let mut attempts = Attempts::default();
-        loop {
-            let file = File::reopen(self, name, &inode)?;
-            if let Some(seen) = file.0.begin_use_and_read().await? {
-                return Ok((file, seen.map_or(inode, |entry| entry.inode.clone())));
-            }
-            attempts.note(name, &inode.object.to_bytes())?;
-            inode = self.existing(self.read_epoch(), name).await?;
+            (inode, None) => Ok(opened::open_found(self, name, inode).await?.0),
         }
     }
 
@@ -252,8 +206,8 @@ impl<T: Store> Directory<T> {
     /// belongs to the same file whatever others do to its name.
     #[boxed]
     pub async fn open_and_read(&self, name: &[u8]) -> Result<(Inode, Vec<u8>, Option<File<T>>), FsError> {
-        let (inode, first, _) = self.read_entry(name, AKEYS).await?;
-        self.open_rest(name, inode, first).await
+        let (inode, first, _) = opened::read_entry(self, name, AKEYS).await?;
+        opened::open_rest(self, name, inode, first).await
     }
 
     /// The same, with the extended attributes.
@@ -263,58 +217,13 @@ impl<T: Store> Directory<T> {
         name: &[u8],
     ) -> Result<(Inode, Vec<u8>, Option<File<T>>, ExtendedAttributes), FsError> {
         loop {
-            let (found, first, xattrs) = self.read_entry(name, &ALL).await?;
+            let (found, first, xattrs) = opened::read_entry(self, name, &ALL).await?;
             let object = found.object;
-            let (inode, first, file) = self.open_rest(name, found, first).await?;
+            let (inode, first, file) = opened::open_rest(self, name, found, first).await?;
             if inode.object == object {
                 return Ok((inode, first, file, xattrs));
             }
         }
-    }
-
-    async fn open_rest(
-        &self,
-        name: &[u8],
-        inode: Inode,
-        first: Vec<u8>,
-    ) -> Result<(Inode, Vec<u8>, Option<File<T>>), FsError> {
-        if inode.file_type != FileType::File || inode.size <= first.len() as u64 {
-            return Ok((inode, first, None));
-        }
-        if !self.shared.tells_uses() {
-            let file = File::open(self, name, &inode)?;
-            return Ok((inode, first, Some(file)));
-        }
-        let (mut found, mut attempts) = (inode, Attempts::default());
-        loop {
-            let file = File::reopen(self, name, &found)?;
-            if file.0.tell_use().await? {
-                match file.0.inode_and_first().await {
-                    // Somebody has removed it until the target knew.
-                    Err(FsError::NotFound(_)) => {}
-                    read => {
-                        let (inode, first) = read?;
-                        file.0.may_be_gone.set(false);
-                        return Ok((inode, first, Some(file)));
-                    }
-                }
-            }
-            attempts.note(name, &found.object.to_bytes())?;
-            found = self.existing(self.read_epoch(), name).await?;
-        }
-    }
-
-    async fn read_entry(
-        &self,
-        name: &[u8],
-        akeys: &[&'static [u8]],
-    ) -> Result<(Inode, Vec<u8>, ExtendedAttributes), FsError> {
-        check_name(name)?;
-        let found = self.exact_entry(name, akeys).await?.ok_or_else(|| FsError::NotFound(shown(name)))?;
-        let inode = found.inode;
-        let mut data = found.stored.first().to_vec();
-        data.resize(inode.size.min(self.shared.first_block()) as usize, 0);
-        Ok((inode, data, xattrs::parse(name, found.stored.xattrs())?))
     }
 
     /// The bytes of a file of at most [`WHOLE_FILE_BYTES_MAX`]: one request if it is small.
@@ -341,39 +250,28 @@ impl<T: Store> Directory<T> {
     /// Removes a file or link. Who has the file open works on in it. In a transactional container that ends with this call.
     #[boxed]
     pub async fn unlink(&self, name: &[u8]) -> Result<(), FsError> {
-        self.unlink_expected(name, None).await.map(drop)
+        check_name(name)?;
+        in_namespace!(self.shared, unlink(self, name, None).await).map(drop)
     }
 
     /// The same, but only if the name is still that of `object`. False: another file has it, and stays.
     #[boxed]
     pub async fn unlink_of(&self, name: &[u8], object: ObjectId) -> Result<bool, FsError> {
-        self.unlink_expected(name, Some(object)).await
-    }
-
-    async fn unlink_expected(&self, name: &[u8], expected: Option<ObjectId>) -> Result<bool, FsError> {
         check_name(name)?;
-        if !self.shared.is_timed() {
-            return self.unlink_transactional(name, expected).await;
-        }
-        self.shared.check_writable()?;
-        self.unlink_timed(name, Touch::at(self.shared.now()), expected).await
+        in_namespace!(self.shared, unlink(self, name, Some(object)).await)
     }
 
     /// Removes an empty directory.
     #[boxed]
     pub async fn rmdir(&self, name: &[u8]) -> Result<(), FsError> {
         check_name(name)?;
-        if !self.shared.is_timed() {
-            return self.rmdir_transactional(name).await;
-        }
-        self.shared.check_writable()?;
-        self.rmdir_timed(name, Touch::at(self.shared.now()), None).await.map(drop)
+        in_namespace!(self.shared, rmdir(self, name).await)
     }
 
     /// Lists names in lexical order (a directory over several shards: shard after shard), at most `names_max` at once.
     #[boxed]
     pub async fn list(&self, anchor: &Anchor, names_max: u32) -> Result<Page<Vec<u8>>, FsError> {
-        let mut page = self.list_keys(anchor, names_max).await?;
+        let mut page = spread::list_keys(self, anchor, names_max).await?;
         // What a directory keeps of itself is no entry.
         page.items.retain(|name| name != OWN_DKEY);
         Ok(page)
@@ -387,11 +285,7 @@ impl<T: Store> Directory<T> {
         entries_max: u32,
     ) -> Result<Page<Entry>, FsError> {
         let page = self.list(anchor, entries_max).await?;
-        let epoch = self.read_epoch();
-        let inodes = page.items.iter().map(async |name| match self.shared.is_timed() {
-            true => Ok(self.exact_entry(name, akeys_without_data()).await?.map(|found| found.inode)),
-            false => self.inode(epoch, name).await,
-        });
+        let inodes = page.items.iter().map(async |name| in_namespace!(self.shared, listed(self, name).await));
         let inodes = join_all(inodes).await;
         let mut items = Vec::with_capacity(page.items.len());
         for (name, inode) in page.items.into_iter().zip(inodes) {

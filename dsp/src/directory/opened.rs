@@ -7,14 +7,15 @@ use daos_types::ObjectId;
 use daos_xstream::{Time, boxed};
 
 use crate::{
-    Directory, File, FileType, Fs, FsError, Inode,
+    Directory, ExtendedAttributes, File, FileType, Fs, FsError, Inode,
     directory::{
         Place,
         path::{Last, check_name, walk_to_open},
+        stat, xattrs,
     },
     error::shown,
     fs::Store,
-    timed::opening::Looked,
+    timed::{attempts::Attempts, opening, opening::Looked},
 };
 
 /// What a name or path has led to.
@@ -44,50 +45,14 @@ impl<T: Store> Directory<T> {
     pub async fn open_any(&self, name: &[u8]) -> Result<(Opened<T>, Inode), FsError> {
         check_name(name)?;
         let asked = self.shared.targets.moment();
-        self.open_as(name, self.look_up_to_open(name).await?, asked).await
+        open_as(self, name, look_up_to_open(self, name).await?, asked).await
     }
 
     /// The same with attributes as [`peek`](Self::peek) returns them, so that no other vpool is asked for a size.
     #[boxed]
     pub async fn open_and_peek(&self, name: &[u8]) -> Result<(Opened<T>, Inode), FsError> {
         check_name(name)?;
-        self.open_looked(name, self.look_up_to_open(name).await?).await
-    }
-
-    pub(crate) async fn look_up_to_open(&self, name: &[u8]) -> Result<Looked<T>, FsError> {
-        self.look_to_open(name).await?.ok_or_else(|| FsError::NotFound(shown(name)))
-    }
-
-    /// Opens what was found, unless it is open. The inode is that of what was opened.
-    async fn open_looked(
-        &self,
-        name: &[u8],
-        (inode, file): Looked<T>,
-    ) -> Result<(Opened<T>, Inode), FsError> {
-        Ok(match (inode.file_type, file) {
-            (_, Some(file)) => (Opened::File(file), inode),
-            (FileType::Directory, _) => (Opened::Directory(self.child(name, &inode)?), inode),
-            (FileType::Symlink, _) => (Opened::Symlink, inode),
-            (FileType::File, _) => {
-                let (file, inode) = self.open_found(name, inode).await?;
-                (Opened::File(file), inode)
-            }
-        })
-    }
-
-    #[boxed]
-    async fn open_as(
-        &self,
-        name: &[u8],
-        looked: Looked<T>,
-        asked: Time,
-    ) -> Result<(Opened<T>, Inode), FsError> {
-        let (opened, inode) = self.open_looked(name, looked).await?;
-        let inode = match (self.exact(name, inode, asked).await, &opened) {
-            (Err(FsError::NotFound(_)), Opened::File(file)) => file.stat().await?,
-            (inode, _) => inode?,
-        };
-        Ok((opened, inode))
+        open_looked(self, name, look_up_to_open(self, name).await?).await
     }
 }
 
@@ -106,7 +71,7 @@ impl<T: Store> Fs<T> {
             return Ok((Opened::Directory(walked.parent), inode));
         };
         let inode = walked.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
-        walked.parent.open_as(&name, (inode, walked.file), asked).await
+        open_as(&walked.parent, &name, (inode, walked.file), asked).await
     }
 
     /// Opens the file that another process has open.
@@ -127,7 +92,110 @@ impl<T: Store> Fs<T> {
 impl<T: Store> File<T> {
     /// Where the file is, as far as this process knows; `None` once it was removed.
     pub fn place(&self) -> Option<FilePlace> {
-        let place = self.0.place().ok()?;
+        let place = self.0.tracker.place().ok()?;
         Some(FilePlace { directory: place.document.id(), name: place.dkey, object: self.object() })
     }
+}
+
+/// Opens a file that was found under this name. Others may remove or replace it meanwhile, so its inode comes with it.
+#[boxed]
+pub(crate) async fn open_found<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    mut inode: Inode,
+) -> Result<(File<T>, Inode), FsError> {
+    let mut attempts = Attempts::default();
+    loop {
+        let file = File::reopen(directory, name, &inode)?;
+        if let Some(seen) = file.0.begin_use_and_read().await? {
+            return Ok((file, seen.map_or(inode, |entry| entry.inode.clone())));
+        }
+        attempts.note(name, &inode.object.to_bytes())?;
+        inode = directory.existing(directory.read_epoch(), name).await?;
+    }
+}
+
+pub(super) async fn open_rest<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    inode: Inode,
+    first: Vec<u8>,
+) -> Result<(Inode, Vec<u8>, Option<File<T>>), FsError> {
+    if inode.file_type != FileType::File || inode.size <= first.len() as u64 {
+        return Ok((inode, first, None));
+    }
+    if !directory.shared.tells_uses() {
+        let file = File::open(directory, name, &inode)?;
+        return Ok((inode, first, Some(file)));
+    }
+    let (mut found, mut attempts) = (inode, Attempts::default());
+    loop {
+        let file = File::reopen(directory, name, &found)?;
+        if file.0.tracker.tell_use().await? {
+            match file.0.inode_and_first().await {
+                // Somebody has removed it until the target knew.
+                Err(FsError::NotFound(_)) => {}
+                read => {
+                    let (inode, first) = read?;
+                    file.0.tracker.may_be_gone.set(false);
+                    return Ok((inode, first, Some(file)));
+                }
+            }
+        }
+        attempts.note(name, &found.object.to_bytes())?;
+        found = directory.existing(directory.read_epoch(), name).await?;
+    }
+}
+
+pub(super) async fn read_entry<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    akeys: &[&'static [u8]],
+) -> Result<(Inode, Vec<u8>, ExtendedAttributes), FsError> {
+    check_name(name)?;
+    let found =
+        stat::exact_entry(directory, name, akeys).await?.ok_or_else(|| FsError::NotFound(shown(name)))?;
+    let inode = found.inode;
+    let mut data = found.stored.first().to_vec();
+    data.resize(inode.size.min(directory.shared.first_block()) as usize, 0);
+    Ok((inode, data, xattrs::parse(name, found.stored.xattrs())?))
+}
+
+pub(crate) async fn look_up_to_open<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+) -> Result<Looked<T>, FsError> {
+    opening::look_to_open(directory, name).await?.ok_or_else(|| FsError::NotFound(shown(name)))
+}
+
+/// Opens what was found, unless it is open. The inode is that of what was opened.
+async fn open_looked<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    (inode, file): Looked<T>,
+) -> Result<(Opened<T>, Inode), FsError> {
+    Ok(match (inode.file_type, file) {
+        (_, Some(file)) => (Opened::File(file), inode),
+        (FileType::Directory, _) => (Opened::Directory(directory.child(name, &inode)?), inode),
+        (FileType::Symlink, _) => (Opened::Symlink, inode),
+        (FileType::File, _) => {
+            let (file, inode) = open_found(directory, name, inode).await?;
+            (Opened::File(file), inode)
+        }
+    })
+}
+
+#[boxed]
+async fn open_as<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    looked: Looked<T>,
+    asked: Time,
+) -> Result<(Opened<T>, Inode), FsError> {
+    let (opened, inode) = open_looked(directory, name, looked).await?;
+    let inode = match (stat::exact(directory, name, inode, asked).await, &opened) {
+        (Err(FsError::NotFound(_)), Opened::File(file)) => file.stat().await?,
+        (inode, _) => inode?,
+    };
+    Ok((opened, inode))
 }

@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use daos_xstream::{Time, boxed};
 
 use crate::{
-    Directory, File, FileType, FsError, Inode, NAME_BYTES_MAX, PATH_BYTES_MAX, error::shown, fs::Store,
+    Directory, File, FileType, FsError, Inode, NAME_BYTES_MAX, PATH_BYTES_MAX, directory::stat, error::shown,
+    fs::Store, timed::opening,
 };
 
 /// Most symbolic links that are followed on the way to one file.
@@ -114,7 +115,7 @@ async fn walk_and<T: Store>(
         check_name(&name)?;
         let follow = !last || at_end == Last::Follow || at_end == Last::Keep && slash;
         let (found, file) = match opens && last && !slash {
-            true => parent.look_to_open(&name).await?.unzip(),
+            true => opening::look_to_open(parent, &name).await?.unzip(),
             false => (parent.inode(parent.read_epoch(), &name).await?, None),
         };
         match &found {
@@ -161,7 +162,7 @@ impl<T: Store> Walked<T> {
         let Some(name) = self.name else { return self.parent.own_inode().await.map(Some) };
         let inode = self.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
         let is_marked = inode.is_being_written();
-        match self.parent.exact(&name, inode, asked).await {
+        match stat::exact(&self.parent, &name, inode, asked).await {
             Err(FsError::NotFound(_)) if is_marked => Ok(None),
             inode => inode.map(Some),
         }

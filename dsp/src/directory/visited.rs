@@ -48,7 +48,7 @@ impl<T: Store> Directory<T> {
                 visit.by_entry = earlier.by_entry.saturating_add(1);
                 visited.0.borrow().get(&parent).is_none_or(|parent| parent.all < visit.by_entry)
             } else {
-                Box::pin(self.has_both_entries(&earlier)).await?
+                Box::pin(has_both_entries(self, &earlier)).await?
             };
             if is_forged {
                 return Err(FsError::Corrupt(format!(
@@ -61,19 +61,19 @@ impl<T: Store> Directory<T> {
         visited.0.borrow_mut().insert(self.object(), visit);
         Ok(())
     }
+}
 
-    /// Whether the entry of this handle and an earlier one lead here at the same moment.
-    async fn has_both_entries(&self, earlier: &Visit) -> Result<bool, FsError> {
-        let document = Document::open(&self.shared.targets, earlier.parent)?.into();
-        let other = Place { document, dkey: earlier.name.to_vec() };
-        let mut changed = Vec::new();
-        // A move there and back between these reads gives the first entry another time of change.
-        for place in [&other, &self.place, &other] {
-            match self.shared.read(place, self.read_epoch(), akeys_without_data()).await? {
-                Some(read) if read.inode.object == self.object() => changed.push(read.inode.changed),
-                _ => return Ok(false),
-            }
+/// Whether the entry of this handle and an earlier one lead here at the same moment.
+async fn has_both_entries<T: Store>(directory: &Directory<T>, earlier: &Visit) -> Result<bool, FsError> {
+    let document = Document::open(&directory.shared.targets, earlier.parent)?.into();
+    let other = Place { document, dkey: earlier.name.to_vec() };
+    let mut changed = Vec::new();
+    // A move there and back between these reads gives the first entry another time of change.
+    for place in [&other, &directory.place, &other] {
+        match directory.shared.read(place, directory.read_epoch(), akeys_without_data()).await? {
+            Some(read) if read.inode.object == directory.object() => changed.push(read.inode.changed),
+            _ => return Ok(false),
         }
-        Ok(changed[0] == changed[2])
     }
+    Ok(changed[0] == changed[2])
 }

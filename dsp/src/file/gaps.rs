@@ -7,10 +7,11 @@ use daos_types::Epoch;
 use daos_xstream::boxed;
 
 use crate::{
-    Changes, File, FsError,
+    File, FsError,
     file::{FILE_BYTES_MAX, OpenFile},
     format::{inode::AKEYS, layout::akey},
     fs::Store,
+    namespace::in_namespace,
     timed::entry_change::EntryChange,
 };
 
@@ -84,10 +85,7 @@ impl<T: Store> File<T> {
         if size_min > FILE_BYTES_MAX {
             return Err(FsError::TooLarge("a file".to_owned()));
         }
-        match file.shared.is_timed() {
-            true => file.punch_timed(range, |size| size.max(size_min)).await,
-            false => file.punch_transactional(range, size_min).await,
-        }
+        in_namespace!(file.shared, punch(file, range, size_min).await)
     }
 
     /// Removes the bytes of a range that holds the end of the file, which then ends where the range begins. If another process
@@ -96,12 +94,7 @@ impl<T: Store> File<T> {
     pub async fn punch_end(&self, range: Range<u64>) -> Result<(), FsError> {
         let file = &self.0;
         file.check_writable()?;
-        if !file.shared.is_timed() {
-            return self.apply(&Changes { size: Some(range.start), ..Changes::default() }).await;
-        }
-        file.forget_size();
-        let size_after = |size: u64| if size <= range.end { size.min(range.start) } else { size };
-        file.punch_timed(range.clone(), size_after).await.inspect(|()| file.forget_size())
+        in_namespace!(file.shared, punch_end(self, range).await)
     }
 }
 
@@ -125,7 +118,11 @@ impl<T: Store> OpenFile<T> {
 
     /// A range on more shards than one transaction takes is removed from some of them at a time. The last transaction
     /// stores the size that `size_after` makes of the present one.
-    async fn punch_timed(&self, range: Range<u64>, size_after: impl Fn(u64) -> u64) -> Result<(), FsError> {
+    pub(crate) async fn punch_timed(
+        &self,
+        range: Range<u64>,
+        size_after: impl Fn(u64) -> u64,
+    ) -> Result<(), FsError> {
         let (beyond, mut shards_done) = (self.in_array(&range), 0);
         loop {
             let found = self.entry().await?;

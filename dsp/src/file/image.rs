@@ -13,6 +13,7 @@ use crate::{
     format::layout::FileOptions,
     fs::{Shared, Store},
     mount::FORGOTTEN_USE,
+    namespace::in_namespace,
     timed::uses::UseState,
 };
 
@@ -72,12 +73,12 @@ impl<'a, T: Store> Places<'a, T> {
 impl FileImage {
     pub(crate) fn of<T: Store>(File(file): &File<T>) -> Self {
         assert!(!file.state.has_writes_in_flight(), "a file is handed over while it is written");
-        let in_use = file.in_use.borrow();
+        let in_use = file.tracker.in_use.borrow();
         Self {
-            place: file.place.borrow().as_ref().map(PlaceImage::of),
+            place: file.tracker.place.borrow().as_ref().map(PlaceImage::of),
             options: file.options.to_flags(),
             user: in_use.as_ref().filter(|used| used.state.get() != UseState::Void).map(|used| used.number),
-            may_be_gone: file.may_be_gone.get(),
+            may_be_gone: file.tracker.may_be_gone.get(),
             writing: file.state.holds_mark(),
             is_marked: file.state.phase() == Phase::Marked,
             end: file.end.get(),
@@ -96,16 +97,13 @@ impl FileImage {
         let file =
             Rc::new(OpenFile::new(shared, object, place, FileOptions::of_flags(self.options), self.changed)?);
         let user = self.user.filter(|_| !shared.targets.has_defect(FORGOTTEN_USE));
-        file.in_use.replace(user.map(|number| shared.uses.inherit(object, number)));
-        file.may_be_gone.set(self.may_be_gone);
+        file.tracker.in_use.replace(user.map(|number| shared.uses.inherit(object, number)));
+        file.tracker.may_be_gone.set(self.may_be_gone);
         // The image does not say whether the use is stored. So the next write sees to that, and to the mark.
         file.note_mark(self.writing || self.is_marked);
         file.end.set(self.end);
         file.written_at.set(self.written_at);
-        // Only a timed container has mounts that change files, and find them by their objects for that.
-        if shared.is_timed() {
-            shared.open_objects.borrow_mut().insert(object, Rc::downgrade(&file));
-        }
+        in_namespace!(shared, adopt(&file));
         Ok(File(file))
     }
 }

@@ -11,15 +11,19 @@ use daos_types::{Epoch, ObjectId};
 use daos_xstream::{IoBuffer, Time, boxed, sync::Semaphore};
 
 use crate::{
-    Changes, Directory, FileType, Fs, FsError, Inode, Kind, SetAttributes,
-    directory::{Place, entry::Read},
+    Changes, Directory, FileType, FsError, Inode, Kind, SetAttributes,
+    directory::{Place, attributes, entry::Read, stat},
     error::shown,
     format::{inode::akeys_without_data, layout::FileOptions, stored::Stored},
     fs::{Shared, Store, weak_map::WeakMap},
-    timed::{closing::Times, opening::Promised, remembered::Remembered, sizes::StoredSize, uses::InUse},
+    namespace::in_namespace,
+    timed::{
+        closing::Times, opening::Promised, remembered::Remembered, sizes::StoredSize, tracker::Tracker,
+        uses::InUse,
+    },
 };
 
-mod contents;
+pub(crate) mod contents;
 mod file_bytes;
 pub(crate) mod gaps;
 pub(crate) mod image;
@@ -51,8 +55,7 @@ pub(crate) struct OpenFile<T> {
     pub(crate) shared: Rc<Shared<T>>,
     object: ObjectId,
     pub(crate) array: Rc<Array<T>>,
-    /// Directory and name; `None` once the file is unlinked.
-    pub(crate) place: RefCell<Option<Place<T>>>,
+    pub(crate) tracker: Tracker<T>,
     /// What its maker chose.
     pub(crate) options: FileOptions,
     /// Whether this process is writing to the array, and knows where it ends.
@@ -63,10 +66,6 @@ pub(crate) struct OpenFile<T> {
     pub(crate) written_at: Cell<u64>,
     /// Serialises appends, so that the end cannot move between the size query and the write.
     appending: Rc<Semaphore>,
-    /// Keeps its data from being removed.
-    pub(crate) in_use: RefCell<Option<Rc<InUse>>>,
-    /// The file may have been removed before that use began.
-    pub(crate) may_be_gone: Cell<bool>,
     /// The turn to set or clear the mark.
     marking: Rc<Semaphore>,
     /// The last change that the entry was seen to have.
@@ -120,17 +119,14 @@ impl<T: Store> File<T> {
     pub(crate) fn reopen(parent: &Directory<T>, name: &[u8], inode: &Inode) -> Result<Self, FsError> {
         let file = Self::open(parent, name, inode)?;
         if Rc::strong_count(&file.0) > 1 {
-            file.0.reopen_at(parent.place_of_inode(name, inode));
+            file.0.tracker.reopen_at(parent.place_of_inode(name, inode));
         }
         Ok(file)
     }
 
     /// Opens the file whose inode lies at `place`.
     pub(crate) fn at(shared: &Rc<Shared<T>>, place: Place<T>, inode: &Inode) -> Result<Self, FsError> {
-        match shared.is_timed() {
-            true => Self::find_or_open(shared, (&shared.open_objects, inode.object), place, inode),
-            false => Self::at_transactional(shared, place, inode),
-        }
+        in_namespace!(shared, open(shared, place, inode))
     }
 
     /// Shares the open file that `table` has under `key`, if that is the file of `inode`. Otherwise opens it, and adds it there.
@@ -166,7 +162,7 @@ impl<T: Store> File<T> {
         if inode.is_being_written() {
             file.0.state.handle(if Rc::strong_count(&file.0) == 1 { Event::Join } else { Event::SawMark });
         }
-        *file.0.in_use.borrow_mut() = in_use;
+        *file.0.tracker.in_use.borrow_mut() = in_use;
         Ok(file)
     }
 
@@ -179,7 +175,7 @@ impl<T: Store> File<T> {
     ) -> Result<Self, FsError> {
         let file = Self::made(shared, at.clone(), inode, in_use)?;
         // A file that is complete when it is made has no use, and is seldom changed.
-        if file.0.is_protected() {
+        if file.0.tracker.is_protected() {
             let stored = Stored::written(shared.form(), &[&inode.encode().records()[..], beside].concat());
             file.0.remembered.note_made(Read { inode: inode.clone(), stored, at, pointer: None });
         }
@@ -208,16 +204,16 @@ impl<T: Store> File<T> {
             let (parent, asked) = (file.parent(place)?, file.targets().moment());
             let inode = parent.inode(file.shared.read_epoch(), &place.dkey).await?;
             match inode.filter(|inode| inode.object == file.object) {
-                Some(inode) => parent.exact(&place.dkey, inode, asked).await,
+                Some(inode) => stat::exact(&parent, &place.dkey, inode, asked).await,
                 None => Err(FsError::NotFound(shown(&place.dkey))),
             }
         };
-        file.wherever(look).await
+        file.tracker.wherever(look).await
     }
 
     /// Whether the file was removed, as far as the last call has seen: it lasts until it is closed.
     pub fn is_removed(&self) -> bool {
-        self.0.place.borrow().as_ref().is_none_or(|place| self.0.shared.is_orphan(place))
+        self.0.tracker.place.borrow().as_ref().is_none_or(|place| self.0.shared.is_orphan(place))
     }
 
     /// Changes attributes of the file, wherever others have moved it.
@@ -231,18 +227,15 @@ impl<T: Store> File<T> {
     pub async fn apply(&self, changes: &Changes) -> Result<(), FsError> {
         let file = &self.0;
         let change = async |place: &Place<T>| {
-            file.parent(place)?.change_attributes(&place.dkey, Some(file.object), changes).await
+            attributes::change_attributes(&file.parent(place)?, &place.dkey, Some(file.object), changes).await
         };
-        file.wherever(change).await
+        file.tracker.wherever(change).await
     }
 
     /// Stores how far the file reaches and when it has changed, and makes it last.
     #[boxed]
     pub async fn sync(&self) -> Result<(), FsError> {
-        match self.0.shared.is_timed() {
-            true => self.0.store_size(false).await,
-            false => Fs(self.0.shared.clone()).sync().await.map(drop),
-        }
+        in_namespace!(self.0.shared, sync(&self.0).await)
     }
 
     /// Bytes of the file, as written so far.
@@ -282,7 +275,7 @@ impl<T: Store> File<T> {
     /// Writes from front to back. Returns how many bytes were written, also with an error.
     async fn write_prefix(&self, offset: u64, data: IoBuffer) -> (IoBuffer, usize, Result<(), FsError>) {
         let file = &self.0;
-        let place = match file.place().and_then(|place| file.check_writable().map(|()| place)) {
+        let place = match file.tracker.place().and_then(|place| file.check_writable().map(|()| place)) {
             Ok(place) => place,
             Err(error) => return (data, 0, Err(error)),
         };
@@ -292,19 +285,7 @@ impl<T: Store> File<T> {
         if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
             return (data, 0, Err(FsError::TooLarge(shown(&place.dkey))));
         }
-        if !file.shared.is_timed() {
-            return file.write_transactional(offset, data).await;
-        }
-        if offset < file.first_block() {
-            let (data, mut written) = (data.sharing(), 0);
-            let result = file.write_from_first_block(offset as usize, &data, &mut written).await;
-            return (data.end(), written, result);
-        }
-        // The entry first: in no epoch does the array reach beyond what the entry admits.
-        match file.begin_array_write().await.and_then(|write| Ok((write, file.shared.ticket()?))) {
-            Ok((write, ticket)) => file.write_array(write, ticket.epoch(), offset, data).await,
-            Err(error) => (data, 0, Err(error)),
-        }
+        in_namespace!(file.shared, write(file, offset, data).await)
     }
 
     /// Writes the buffer's bytes in use where the file ends, gives the buffer back, and tells where they are. No two appends write
@@ -313,15 +294,7 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn append(&self, data: IoBuffer) -> (IoBuffer, Result<Range<u64>, FsError>) {
         let _one = self.0.appending.acquire().await;
-        if !self.0.shared.is_timed() {
-            return self.append_transactional(data).await;
-        }
-        let written = match self.0.check_writable() {
-            Ok(()) if data.is_empty() => self.size().await.map(|size| size..size),
-            Ok(()) => self.0.append_timed(data.as_slice()).await,
-            Err(error) => Err(error),
-        };
-        (data, written)
+        in_namespace!(self.0.shared, append(self, data).await)
     }
 
     /// Writes beyond the first block of a file that was made with its final size: nothing is noted about the size.
@@ -329,10 +302,9 @@ impl<T: Store> File<T> {
     pub async fn write_chunk(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
         let file = &self.0;
-        // No mount caches the data of a file whose entry says that it is being written.
         let begun = match file.check_writable() {
-            Ok(()) if file.shared.is_timed() => file.begin_array_write().await,
-            checked => checked.map(|()| file.state.begin(Event::BeginWrite)),
+            Ok(()) => in_namespace!(file.shared, begin_chunk(file).await),
+            Err(error) => Err(error),
         };
         let (write, ticket) = match begun.and_then(|write| Ok((write, file.shared.ticket()?))) {
             Ok(begun) => begun,
@@ -350,18 +322,18 @@ impl<T: Store> File<T> {
     pub async fn close(self) -> Result<(), FsError> {
         let last = Rc::strong_count(&self.0) == 1;
         let (file, shared) = (self.0.clone(), self.0.shared.clone());
-        file.store_size_and_leave(last, &|| Rc::strong_count(&file) == 2).await?;
+        in_namespace!(shared, store_size(&file, last, &|| Rc::strong_count(&file) == 2).await)?;
         drop(self);
         if last && Rc::strong_count(&file) == 1 && file.state.phase() == Phase::Marked && shared.tells_uses()
         {
             // Somebody else had it open. If he closes it at the same time, one of both finds nobody.
-            file.in_use.borrow_mut().take();
-            shared.end_use(file.object).await;
+            file.tracker.in_use.borrow_mut().take();
+            shared.uses.end_use(file.object).await;
             let _ = file.store_size_timed(Times::Others, true, 0).await;
         }
         let object = file.object;
         drop(file);
-        shared.end_use_at_once(object).await;
+        shared.uses.end_use_at_once(object).await;
         Ok(())
     }
 }
@@ -406,31 +378,9 @@ impl<T> OpenFile<T> {
         self.has_unstored_time() || self.state.phase() != Phase::Clean
     }
 
-    /// Whether an error says that another client has moved the entry, of which a handle without a use hears nothing. Its array is still there.
-    fn was_left_behind(&self, error: &FsError) -> bool {
-        matches!(error, FsError::NotFound(_))
-            && self.in_use.borrow().is_none()
-            && self.place.borrow().is_some()
-    }
-
     /// This process is about to cut the file, or has done so.
     pub(crate) fn forget_size(&self) {
         self.size_seen.set(0);
-    }
-
-    /// The file is unlinked.
-    pub(crate) fn forget(&self) {
-        *self.place.borrow_mut() = None;
-    }
-
-    /// The file has another name.
-    pub(crate) fn move_to(&self, parent: &Directory<T>, name: &[u8]) {
-        *self.place.borrow_mut() = Some(Place { document: parent.document.clone(), dkey: name.to_vec() });
-    }
-
-    pub(crate) fn place(&self) -> Result<Place<T>, FsError> {
-        let place = self.place.borrow().clone();
-        place.ok_or_else(|| FsError::NotFound("the file was removed".to_owned()))
     }
 }
 
@@ -447,14 +397,12 @@ impl<T: Store> OpenFile<T> {
             shared: shared.clone(),
             object,
             array: Rc::new(Array::open(&shared.targets, object)?),
-            place: RefCell::new(place),
+            tracker: Tracker::new(shared.uses.clone(), object, place),
             options,
             state: Writing::default(),
             end: Cell::new(0),
             written_at: Cell::new(0),
             appending: Semaphore::new(1),
-            in_use: RefCell::default(),
-            may_be_gone: Cell::new(false),
             marking: Semaphore::new(1),
             changed: Cell::new(changed),
             size_seen: Cell::new(0),
@@ -484,11 +432,6 @@ impl<T: Store> OpenFile<T> {
         }
     }
 
-    /// The number of this mount's use of the file.
-    pub(crate) fn user(&self) -> u64 {
-        self.shared.user_of(self.object)
-    }
-
     pub(crate) fn now(&self) -> u64 {
         self.shared.now()
     }
@@ -509,7 +452,7 @@ impl<T: Store> OpenFile<T> {
         epoch: Epoch,
         akeys: &[&'static [u8]],
     ) -> Result<Content, FsError> {
-        self.wherever(async |place| self.content(place, epoch, akeys).await).await
+        self.tracker.wherever(async |place| self.content(place, epoch, akeys).await).await
     }
 
     pub(crate) async fn content(

@@ -81,7 +81,7 @@ impl<T: Store> File<T> {
         }
         let before = file.changed.get();
         let is_new = async || match file.content_now(epoch, akeys_without_data()).await {
-            Err(error) if file.was_left_behind(&error) && file.version.is_none() => Ok(false),
+            Err(error) if file.tracker.was_left_behind(&error) && file.version.is_none() => Ok(false),
             content => file.same_version(content).map(|content| file.note_change(before, &content)),
         };
         let (room, read) = match both(file.array.read(epoch, offset, room), is_new()).await {

@@ -5,16 +5,16 @@ use daos_xstream::{Defect, IoBuffer};
 
 use super::{
     OpenFile,
-    state::{Action, Event, Phase, UnderWay},
+    state::{Action, Event, UnderWay},
 };
-use crate::{FsError, fs::Store, timed::closing::Times};
+use crate::{FsError, fs::Store, namespace::in_namespace, timed::closing::Times};
 
 /// A canary: a sole writer takes a write that was given up for one that has changed nothing.
 pub const ASSUMED_END: Defect = Defect::Named("assumed-end");
 
 impl<T: Store> OpenFile<T> {
     /// Writes data that begins in the first block: in one step, or from front to back. Counts the bytes in `written`.
-    pub(super) async fn write_from_first_block(
+    pub(crate) async fn write_from_first_block(
         &self,
         offset: usize,
         buffer: &IoBuffer,
@@ -75,31 +75,14 @@ impl<T: Store> OpenFile<T> {
 
     /// Stores the size that was reached; if `last`, also that nobody writes any more, unless somebody has begun to.
     pub(crate) async fn store_size(&self, last: bool) -> Result<(), FsError> {
-        self.store_size_and_leave(last, &|| false).await
+        in_namespace!(self.shared, store_size(self, last, &|| false).await)
     }
 
-    /// The same. The request may also end the file's use, if `leaves` says at that moment that no other handle needs it.
-    pub(super) async fn store_size_and_leave(
+    pub(crate) async fn store_reached_size(
         &self,
         last: bool,
         leaves: &dyn Fn() -> bool,
     ) -> Result<(), FsError> {
-        if !self.shared.is_timed() {
-            return self.store_size_transactional().await;
-        }
-        let has_written = self.may_have_written();
-        let tidies = last && self.state.phase() != Phase::Clean;
-        if !(has_written || tidies) || self.place.borrow().is_none() {
-            return Ok(());
-        }
-        match self.store_reached_size(last, leaves).await {
-            // A reader need not store the size that other writers left. Later readers then ask the array.
-            Err(_) if !has_written => Ok(()),
-            stored => stored,
-        }
-    }
-
-    async fn store_reached_size(&self, last: bool, leaves: &dyn Fn() -> bool) -> Result<(), FsError> {
         let _one = self.marking.acquire().await;
         let reached = self.end.replace(0);
         let stored =

@@ -18,6 +18,7 @@ use crate::{
     directory::{
         Place,
         entry::fetch_entry,
+        opened,
         path::{Last, Walked, walk, walk_to_open},
     },
     error::shown,
@@ -31,7 +32,8 @@ use crate::{
     },
     fs::weak_map::WeakMap,
     ids::{FIRST_NUMBER, IdAllocator},
-    timed::{rename::Manner, spread::KnownParts, uses::Uses},
+    namespace::in_namespace,
+    timed::{rename, rename::Manner, spread::KnownParts, uses::Uses},
     transactional,
 };
 
@@ -59,6 +61,13 @@ pub struct Options {
     pub epochs: Rc<Epochs>,
 }
 
+impl Options {
+    /// The epoch at which to read.
+    pub(crate) fn read_epoch(&self) -> Epoch {
+        self.read_at.unwrap_or_else(|| self.epochs.current())
+    }
+}
+
 /// What all handles of one mount share.
 pub(crate) struct Shared<T> {
     pub(crate) targets: T,
@@ -74,7 +83,7 @@ pub(crate) struct Shared<T> {
     pub(crate) transactional: transactional::State<T>,
     /// Open files by object, because other clients may rename them.
     pub(crate) open_objects: RefCell<WeakMap<ObjectId, OpenFile<T>>>,
-    pub(crate) uses: Uses,
+    pub(crate) uses: Rc<Uses<T>>,
     pub(crate) links: Rc<Document<T>>,
     pub(crate) parts: KnownParts<T>,
     /// Whether a create may spread its folder. A [`Mount`](crate::mount::Mount) does that itself, because it caches names.
@@ -88,7 +97,7 @@ pub(crate) struct Shared<T> {
 impl<T: Store> Shared<T> {
     /// The epoch at which to read.
     pub(crate) fn read_epoch(&self) -> Epoch {
-        self.options.read_at.unwrap_or_else(|| self.options.epochs.current())
+        self.options.read_epoch()
     }
 
     /// Whether many processes may change the tree.
@@ -282,7 +291,8 @@ impl<T: Store> Fs<T> {
             ids: IdAllocator::new(document.clone(), options.random, next),
             superblock_document: document,
             links: Rc::new(Document::open(targets, layout::links_object(superblock.options.file_class))?),
-            parts: KnownParts::default(),
+            uses: Uses::new(targets.clone(), options.random),
+            parts: KnownParts::new(targets.clone(), options.clone()),
             spreads_folders: Cell::new(true),
             lacks_homes: Cell::new(lacks_homes),
             is_dynamic: Cell::new(is_dynamic),
@@ -291,7 +301,6 @@ impl<T: Store> Fs<T> {
             given_up,
             transactional: transactional::State::default(),
             open_objects: RefCell::default(),
-            uses: Uses::default(),
         })))
     }
 
@@ -329,7 +338,7 @@ impl<T: Store> Fs<T> {
                 file.store_size(false).await?;
             }
         }
-        self.0.end_uses().await;
+        self.0.uses.end_uses().await;
         self.0.check_writable()?;
         Ok(self.0.options.epochs.sync(&self.0.targets).await?)
     }
@@ -345,23 +354,14 @@ impl<T: Store> Fs<T> {
         walk(self.root(), path, last).await
     }
 
-    async fn inode_at(&self, path: &[u8], last: Last) -> Result<Inode, FsError> {
-        loop {
-            let asked = self.0.targets.moment();
-            if let Some(inode) = self.walk(path, last).await?.stat(asked).await? {
-                return Ok(inode);
-            }
-        }
-    }
-
     /// Attributes of a file or directory; links are followed.
     pub async fn stat(&self, path: impl AsRef<[u8]>) -> Result<Inode, FsError> {
-        self.inode_at(path.as_ref(), Last::Follow).await
+        inode_at(self, path.as_ref(), Last::Follow).await
     }
 
     /// Attributes of a file, directory or link; a link at the end is not followed.
     pub async fn lstat(&self, path: impl AsRef<[u8]>) -> Result<Inode, FsError> {
-        self.inode_at(path.as_ref(), Last::Keep).await
+        inode_at(self, path.as_ref(), Last::Keep).await
     }
 
     /// Opens a directory.
@@ -376,7 +376,7 @@ impl<T: Store> Fs<T> {
             return Ok(file);
         }
         let (parent, name, inode) = walked.existing()?;
-        Ok(parent.open_found(&name, inode).await?.0)
+        Ok(opened::open_found(&parent, &name, inode).await?.0)
     }
 
     /// Makes a file; there must be none of this name.
@@ -426,7 +426,7 @@ impl<T: Store> Fs<T> {
 
     /// What a symbolic link says.
     pub async fn readlink(&self, path: impl AsRef<[u8]>) -> Result<Vec<u8>, FsError> {
-        let inode = self.inode_at(path.as_ref(), Last::Keep).await?;
+        let inode = inode_at(self, path.as_ref(), Last::Keep).await?;
         inode.link.ok_or_else(|| FsError::Invalid(format!("{}: not a symbolic link", shown(path.as_ref()))))
     }
 
@@ -463,10 +463,7 @@ impl<T: Store> Fs<T> {
     /// After a crash it has happened, or it has not. In a transactional container, clients that read uncommitted epochs may see
     /// both names, or the new one without the rest.
     pub async fn rename(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Result<(), FsError> {
-        match self.0.is_timed() {
-            true => self.rename_with(from, to, RenameMode::Replace).await,
-            false => self.rename_transactional(from.as_ref(), to.as_ref()).await,
-        }
+        in_namespace!(self.0, rename(self, from.as_ref(), to.as_ref()).await)
     }
 
     /// Moves an entry of an open directory into another one, in a timed container. `way` is a path to the second; it is followed
@@ -480,7 +477,7 @@ impl<T: Store> Fs<T> {
         replaces: bool,
     ) -> Result<(), FsError> {
         let mode = if replaces { RenameMode::Replace } else { RenameMode::NoReplace };
-        self.rename_named((from, name, None), (to, to_name, Some(way.as_ref())), Manner::of(mode))
+        rename::rename_named(self, (from, name, None), (to, to_name, Some(way.as_ref())), Manner::of(mode))
             .await
             .map(drop)
     }
@@ -507,5 +504,14 @@ impl<T: Store> Fs<T> {
         entries_max: u32,
     ) -> Result<Page<Entry>, FsError> {
         self.open_directory(path).await?.list_with_attributes(anchor, entries_max).await
+    }
+}
+
+async fn inode_at<T: Store>(fs: &Fs<T>, path: &[u8], last: Last) -> Result<Inode, FsError> {
+    loop {
+        let asked = fs.0.targets.moment();
+        if let Some(inode) = fs.walk(path, last).await?.stat(asked).await? {
+            return Ok(inode);
+        }
     }
 }

@@ -16,8 +16,7 @@ use crate::{
         layout::{self, WRITING},
         stored::flags_in,
     },
-    timed::closing::Times,
-    timed::{is_outdated, transaction::Transaction},
+    timed::{closing::Times, is_outdated, transaction::Transaction},
 };
 
 /// Entries that are changed at once.
@@ -92,30 +91,30 @@ impl<E: Env> Fs<Container<E>> {
         while let Some(from) = anchor {
             let page = orphans.list_dkeys(epoch, &from, AT_ONCE as u32).await?;
             for name in page.items {
-                self.release_orphan(&(orphans.id(), name)).await?;
+                release_orphan(self, &(orphans.id(), name)).await?;
             }
             anchor = page.next;
         }
         Ok(())
     }
+}
 
-    async fn release_orphan(&self, spot: &Spot) -> Result<(), FsError> {
-        let (shared, arena) = (&self.0, Bump::new());
-        let Some(found) = shared.read(&shared.place_at(spot)?, Epoch::MAX, &ALL).await? else {
-            return Ok(());
-        };
-        let mut transaction = Transaction::new(&arena);
-        transaction.at(&found.at, found.stored.same(&ALL), daos_dsr::client::Change::Nothing)?;
-        shared.keep_orphan(&mut transaction, found.inode.object, &found.stored.records())?;
-        match transaction.commit(&shared.targets).await {
-            // It has a note already, and is being removed or written.
-            Err(error)
-                if is_outdated(&error) && !matches!(error, daos_dsr::client::DsrError::StaleMap { .. }) =>
-            {
-                Ok(())
-            }
-            Err(error) if is_outdated(&error) => Box::pin(self.release_orphan(spot)).await,
-            committed => Ok(committed?),
+async fn release_orphan<E: Env>(fs: &Fs<Container<E>>, spot: &Spot) -> Result<(), FsError> {
+    let (shared, arena) = (&fs.0, Bump::new());
+    let Some(found) = shared.read(&shared.place_at(spot)?, Epoch::MAX, &ALL).await? else {
+        return Ok(());
+    };
+    let mut transaction = Transaction::new(&arena);
+    transaction.at(&found.at, found.stored.same(&ALL), daos_dsr::client::Change::Nothing)?;
+    shared.keep_orphan(&mut transaction, found.inode.object, &found.stored.records())?;
+    match transaction.commit(&shared.targets).await {
+        // It has a note already, and is being removed or written.
+        Err(error)
+            if is_outdated(&error) && !matches!(error, daos_dsr::client::DsrError::StaleMap { .. }) =>
+        {
+            Ok(())
         }
+        Err(error) if is_outdated(&error) => Box::pin(release_orphan(fs, spot)).await,
+        committed => Ok(committed?),
     }
 }

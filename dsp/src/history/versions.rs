@@ -46,7 +46,7 @@ impl<E: Env> Fs<Container<E>> {
             |epoch: Epoch| snapshots.iter().rev().find(|snapshot| **snapshot < epoch).copied();
         let (mut versions, mut next) = (Vec::<FileVersion>::new(), Some(newest));
         while let Some(epoch) = next.filter(|epoch| *epoch > Epoch::ZERO) {
-            let (inode, since) = match self.state_of(path, epoch).await {
+            let (inode, since) = match state_of(self, path, epoch).await {
                 Err(error) if is_gone(&error) && epoch != newest => {
                     next = snapshot_before(epoch);
                     continue;
@@ -58,7 +58,7 @@ impl<E: Env> Fs<Container<E>> {
             // The data of a file that is being written changes without its entry.
             let first = match is_open {
                 true => epoch,
-                false if since == epoch || self.shows(path, since, &inode).await? => since,
+                false if since == epoch || shows(self, path, since, &inode).await? => since,
                 false => snapshots
                     .iter()
                     .copied()
@@ -75,63 +75,72 @@ impl<E: Env> Fs<Container<E>> {
         versions.pop_if(|oldest| oldest.inode.is_none());
         Ok(versions)
     }
-
-    async fn shows(&self, path: &[u8], epoch: Epoch, inode: &Option<Inode>) -> Result<bool, FsError> {
-        match self.state_of(path, epoch).await {
-            Err(FsError::NotMountable(_)) => Ok(false),
-            Err(error) if is_gone(&error) => Ok(false),
-            state => Ok(identity(&state?.0) == identity(inode)),
-        }
-    }
-
-    /// What a path is at an epoch, and the last epoch in which one of the entries on its way has changed.
-    async fn state_of(&self, path: &[u8], epoch: Epoch) -> Result<(Option<Inode>, Epoch), FsError> {
-        let (fs, mut since) = (self.at(epoch).await?, Epoch::ZERO);
-        let (mut folder, mut way) = (fs.root(), Vec::new());
-        let mut names =
-            path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).peekable();
-        while let Some(name) = names.next() {
-            way.extend([b"/", name].concat());
-            let is_last = names.peek().is_none();
-            if name != b".." || is_last {
-                check_name(name)?;
-                let akeys = if is_last { &ALL[..] } else { &[akey::OBJECT] };
-                since = since.max(folder.last_change(name, &[akeys, &[akey::ATTRIBUTES]].concat()).await?);
-            }
-            let found = match is_last {
-                true => folder.stat(name).await.map(Some),
-                false => fs.open_directory(&way).await.map(|inner| folder = inner).map(|()| None),
-            };
-            match found {
-                Err(FsError::NotFound(_) | FsError::NotADirectory(_) | FsError::Loop(_)) => {
-                    return Ok((None, since));
-                }
-                Ok(None) => {}
-                found => return Ok((found?, since)),
-            }
-        }
-        Err(FsError::Invalid("the root folder has no versions; name a path in it".to_owned()))
-    }
-}
-
-impl<E: Env> Directory<Container<E>> {
-    /// The last epoch in which one of these akeys of a name has changed, wherever the name lies or has lain.
-    async fn last_change(&self, name: &[u8], akeys: &[&[u8]]) -> Result<Epoch, FsError> {
-        let (shared, epoch) = (&self.shared, self.read_epoch());
-        let mut places = vec![self.place_of(name)];
-        places.extend(shared.parts_of(&self.document).await?.map(|parts| parts.place_of(name)));
-        let inode = self.inode(epoch, name).await?.filter(Inode::is_in_table);
-        places.extend(inode.map(|inode| shared.linked_place(inode.object)));
-        let mut last = Epoch::ZERO;
-        for place in places {
-            last =
-                last.max(shared.targets.last_change(epoch, place.document.id(), &place.dkey, akeys).await?);
-        }
-        Ok(last)
-    }
 }
 
 /// Whether a call has failed because aggregation has taken its epoch.
 pub fn is_gone(error: &FsError) -> bool {
     matches!(error, FsError::Storage(DsrError::Target { status, .. }) if Status(*status) == Status::EPOCH_GONE)
+}
+
+/// The last epoch in which one of these akeys of a name has changed, wherever the name lies or has lain.
+async fn last_change<E: Env>(
+    directory: &Directory<Container<E>>,
+    name: &[u8],
+    akeys: &[&[u8]],
+) -> Result<Epoch, FsError> {
+    let (shared, epoch) = (&directory.shared, directory.read_epoch());
+    let mut places = vec![directory.place_of(name)];
+    places.extend(shared.parts.of(&directory.document).await?.map(|parts| parts.place_of(name)));
+    let inode = directory.inode(epoch, name).await?.filter(Inode::is_in_table);
+    places.extend(inode.map(|inode| shared.linked_place(inode.object)));
+    let mut last = Epoch::ZERO;
+    for place in places {
+        last = last.max(shared.targets.last_change(epoch, place.document.id(), &place.dkey, akeys).await?);
+    }
+    Ok(last)
+}
+
+async fn shows<E: Env>(
+    fs: &Fs<Container<E>>,
+    path: &[u8],
+    epoch: Epoch,
+    inode: &Option<Inode>,
+) -> Result<bool, FsError> {
+    match state_of(fs, path, epoch).await {
+        Err(FsError::NotMountable(_)) => Ok(false),
+        Err(error) if is_gone(&error) => Ok(false),
+        state => Ok(identity(&state?.0) == identity(inode)),
+    }
+}
+
+/// What a path is at an epoch, and the last epoch in which one of the entries on its way has changed.
+async fn state_of<E: Env>(
+    fs: &Fs<Container<E>>,
+    path: &[u8],
+    epoch: Epoch,
+) -> Result<(Option<Inode>, Epoch), FsError> {
+    let (fs, mut since) = (fs.at(epoch).await?, Epoch::ZERO);
+    let (mut folder, mut way) = (fs.root(), Vec::new());
+    let mut names = path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).peekable();
+    while let Some(name) = names.next() {
+        way.extend([b"/", name].concat());
+        let is_last = names.peek().is_none();
+        if name != b".." || is_last {
+            check_name(name)?;
+            let akeys = if is_last { &ALL[..] } else { &[akey::OBJECT] };
+            since = since.max(last_change(&folder, name, &[akeys, &[akey::ATTRIBUTES]].concat()).await?);
+        }
+        let found = match is_last {
+            true => folder.stat(name).await.map(Some),
+            false => fs.open_directory(&way).await.map(|inner| folder = inner).map(|()| None),
+        };
+        match found {
+            Err(FsError::NotFound(_) | FsError::NotADirectory(_) | FsError::Loop(_)) => {
+                return Ok((None, since));
+            }
+            Ok(None) => {}
+            found => return Ok((found?, since)),
+        }
+    }
+    Err(FsError::Invalid("the root folder has no versions; name a path in it".to_owned()))
 }

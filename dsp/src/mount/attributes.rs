@@ -22,7 +22,7 @@ use crate::{
     },
     format::folder::{OwnTimes, Touch},
     lease::{Lease, Mode},
-    timed::sizes::StoredSize,
+    timed::{attributes, sizes::StoredSize},
 };
 
 /// How long the times and links of a folder that has spread are believed. They cost requests to all its parts.
@@ -31,8 +31,6 @@ const SPREAD_BELIEVED: Duration = Duration::from_millis(500);
 const ESTIMATE_BELIEVED: Duration = Duration::from_secs(1);
 /// How long those of a large file are believed after this mount's last write to it. That covers a slow sync.
 const WRITTEN_BELIEVED: Duration = Duration::from_secs(5);
-/// How often a writer looks whether the other writers of its file have gone.
-const TIDY_EVERY: Duration = Duration::from_secs(2);
 /// What an extended attribute takes beside its name and value, at most.
 const XATTR_HEADER_BYTES: usize = 16;
 
@@ -101,7 +99,7 @@ impl<E: Env> Inner<E> {
         node.0.changing.update(|count| count + 1);
         let through = Through { inner: self, node };
         self.store(node, Reach::Final).await;
-        let used = self.begin_use(node).await;
+        let used = self.young.begin_use(node).await;
         node.0.cached.take();
         node.0.folder.iter().for_each(|folder| drop(folder.own.take()));
         (through, used)
@@ -113,21 +111,21 @@ impl<E: Env> Inner<E> {
         let at = node.0.at.borrow().clone();
         match node.handle() {
             Some(file) => file.apply(changes).await,
-            None => self.shared.change_timed(&at, Some(node.object()), changes, self.shared.now()).await,
+            None => {
+                attributes::change(&self.shared, &at, Some(node.object()), changes, self.shared.now()).await
+            }
         }
-    }
-
-    /// Whether this mount alone may read and change a node, which is cached then.
-    pub(super) fn is_exclusive(&self, node: &Node<E>) -> bool {
-        node.0.changing.get() == 0 && node.under(Mode::Write, self.now(), |_| ()).is_some()
     }
 
     /// Tries to become that. The caller acts on the answer before it waits for anything.
     pub(super) async fn make_exclusive(self: &Rc<Self>, node: &Node<E>) -> Result<bool, FsError> {
-        if !self.is_exclusive(node) && node.0.changing.get() == 0 && self.now() >= node.0.data.tidy_at.get() {
+        if !self.cache.is_exclusive(node)
+            && node.0.changing.get() == 0
+            && self.now() >= node.0.data.tidy_at.get()
+        {
             Box::pin(self.lease_to_write(node)).await?;
         }
-        Ok(self.is_exclusive(node))
+        Ok(self.cache.is_exclusive(node))
     }
 
     async fn lease_to_write(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
@@ -140,20 +138,20 @@ impl<E: Env> Inner<E> {
             let seen = node.0.at.borrow();
             (seen.document.id(), &seen.dkey) == (at.document.id(), &at.dkey)
         };
-        let is_same = is_there && node.0.changed_at.get() < stamp && !self.is_inode_dirty(node);
+        let is_same = is_there && node.0.changed_at.get() < stamp && !self.unstored.is_inode_dirty(node);
         let passes = |cached: &mut Cached| {
             let is_covered = is_same && cached.lease.is_held_since(stamp);
             is_covered.then(|| cached.lease = lease)
         };
-        if node.with_cached(passes).flatten().is_some() || self.is_exclusive(node) {
+        if node.with_cached(passes).flatten().is_some() || self.cache.is_exclusive(node) {
             return Ok(());
         }
         self.store(node, Reach::Final).await;
-        if self.is_dirty(node) {
+        if self.unstored.is_dirty(node) {
             return Ok(());
         }
-        self.begin_use(node).await?;
-        if !self.is_dirty(node) {
+        self.young.begin_use(node).await?;
+        if !self.unstored.is_dirty(node) {
             node.0.cached.take();
         }
         let (contents, _) = self.load(node).await?;
@@ -164,15 +162,10 @@ impl<E: Env> Inner<E> {
             let _ = file.0.store_size(true).await;
             drop(through);
             if self.load(node).await?.0.inode.is_being_written() {
-                self.rest_from_leases(node);
+                self.cache.rest_from_leases(node);
             }
         }
         Ok(())
-    }
-
-    /// Another client is writing a file. For a while its calls go to the library without a look at its entry first.
-    pub(super) fn rest_from_leases(&self, node: &Node<E>) {
-        node.0.data.tidy_at.set(self.now() + TIDY_EVERY);
     }
 
     /// Changes a file under its write lease. False: the library has to.
@@ -185,7 +178,7 @@ impl<E: Env> Inner<E> {
         };
         let has_room = self.reserve(room()).await;
         // Without write-back a lease would save one read, and cost one request.
-        if !if has_room { self.make_exclusive(node).await? } else { self.is_exclusive(node) } {
+        if !if has_room { self.make_exclusive(node).await? } else { self.cache.is_exclusive(node) } {
             return Ok(false);
         }
         let room = room();
@@ -224,7 +217,7 @@ impl<E: Env> Inner<E> {
             return Ok(false);
         }
         self.note_dirty(node, gathers);
-        self.add_room(node, room);
+        self.unstored.add_room(node, room);
         if !gathers {
             self.store(node, Reach::Tidy).await;
             node.check_stored(failures)?;
@@ -241,8 +234,8 @@ impl<E: Env> Inner<E> {
         if changes.size.is_some() || changes.options.is_some() || !changes.xattrs.is_empty() {
             return Ok(false);
         }
-        let Some(lease) = self.lease_to_gather(node, self.node_room()).await else { return Ok(false) };
-        if !self.make_exclusive(node).await? || !self.may_gather(node, &lease, self.node_room()) {
+        let Some(lease) = self.lease_to_gather(node, self.credit.node_room()).await else { return Ok(false) };
+        if !self.make_exclusive(node).await? || !self.may_gather(node, &lease, self.credit.node_room()) {
             return Ok(false);
         }
         let folder = node.folder()?;
@@ -258,7 +251,7 @@ impl<E: Env> Inner<E> {
             let (earlier, _) = pending.changes.take().unwrap_or_default();
             pending.changes = Some((changes.or(&earlier), inode.changed));
         });
-        self.add_room(node, self.node_room().saturating_sub(node.0.further_room.get()));
+        self.unstored.add_room(node, self.credit.node_room().saturating_sub(node.0.further_room.get()));
         cached.now.inode = inode;
         cached.stored = Some(cached.now.clone());
         Ok(true)
@@ -362,7 +355,7 @@ impl<E: Env> Inner<E> {
         }
         let fetch = async {
             let directory = node.directory()?;
-            self.folder_lease(&directory, Mode::Read).await;
+            self.cache.folder_lease(&directory, Mode::Read).await;
             self.store(node, Reach::Final).await;
             let (stamp, asked) = (self.leases.stamp(), self.now());
             let (times, links) = both(self.shared.own_times(node.object()), directory.links()).await;
@@ -371,7 +364,7 @@ impl<E: Env> Inner<E> {
                 true => Some(Err(asked + SPREAD_BELIEVED)),
                 false => self.leases.covering(node.object(), None, stamp).map(Ok),
             };
-            let lease = lease.filter(|_| self.is_quiet_since(node, stamp) && !self.is_dirty(node));
+            let lease = lease.filter(|_| node.is_quiet_since(stamp) && !self.unstored.is_dirty(node));
             if let Some(lease) = lease.clone() {
                 folder.own.replace(Some(Own { times, links, lease }));
             }

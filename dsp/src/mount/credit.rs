@@ -11,6 +11,13 @@
 //! * From `Draining` on nothing is gathered. Only then may stores draw on the credit.
 //! * One task makes all requests, with rising numbers. A request that may have been granted is followed by a release.
 
+use super::patience::pause;
+use crate::{fs::Shared, lease::Leases};
+use daos_dsm::rpc::credits::room_for;
+use daos_dsr::{
+    class::CELL_BYTES,
+    client::{Container, TargetObjects},
+};
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use daos_dsm::{
@@ -35,6 +42,13 @@ const GROWING_MAX: Duration = Duration::from_secs(2);
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// How long the end of a mount waits for the release. The close of its handle ends the credit, too.
 const RELEASE_MAX: Duration = Duration::from_secs(2);
+/// The keys and attributes of a change of an entry and of its folder's times, and their records.
+const ENTRY_BYTES: u64 = 1024;
+const ENTRY_RECORDS: u64 = 16;
+/// A smaller first block counts as this.
+const FIRST_BLOCK_BYTES_MIN: u64 = 4096;
+/// What the removal of one shard may take: its punch, in a decision and in a promise.
+const SHARD_ROOM: u64 = 5 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -47,8 +61,12 @@ pub(super) enum Phase {
     Releasing,
 }
 
-#[derive(Default)]
-pub(super) struct Credit {
+pub(super) struct Credit<E: Env> {
+    env: E,
+    shared: Rc<Shared<Container<E>>>,
+    leases: Rc<Leases<E>>,
+    /// Told when the phase or the size changes.
+    news: Rc<Notify>,
     phase: Cell<Phase>,
     bytes: Cell<u64>,
     /// The size that is being asked for; 0 if none is.
@@ -63,7 +81,35 @@ pub(super) struct Credit {
     changed: Notify,
 }
 
-impl Credit {
+impl<E: Env> Credit<E> {
+    pub(super) fn new(
+        env: &E,
+        shared: &Rc<Shared<Container<E>>>,
+        leases: &Rc<Leases<E>>,
+        news: &Rc<Notify>,
+    ) -> Self {
+        let (env, shared, leases, news) = (env.clone(), shared.clone(), leases.clone(), news.clone());
+        let (phase, bytes, wanted, asks_from, used_at, was_granted, is_ending, changed) = Default::default();
+        Self {
+            env,
+            shared,
+            leases,
+            news,
+            phase,
+            bytes,
+            wanted,
+            asks_from,
+            used_at,
+            was_granted,
+            is_ending,
+            changed,
+        }
+    }
+
+    fn now(&self) -> Time {
+        self.env.clock().now()
+    }
+
     pub(super) fn phase(&self) -> Phase {
         self.phase.get()
     }
@@ -94,6 +140,103 @@ impl Credit {
     /// Whether gathered changes may rest on it.
     pub(super) fn is_in_use(&self) -> bool {
         matches!(self.phase(), Phase::Held | Phase::Draining)
+    }
+
+    fn enter(&self, phase: Phase) {
+        self.phase.set(phase);
+        self.news.notify_all();
+    }
+
+    async fn tell_leader(&self, verb: CreditVerb) -> Result<CreditReply, DsmError> {
+        let request = CreditRequest { number: self.leases.stamp(), verb };
+        self.shared.targets.handle().credit(request).await
+    }
+
+    /// A request that waits for news. A leader with many holders answers at once, so the mount waits instead.
+    async fn poll_leader(&self, verb: CreditVerb) -> Result<CreditReply, DsmError> {
+        let (next, reply) = (self.now() + POLL, self.tell_leader(verb).await);
+        if let Ok(CreditReply { bytes: 1.., is_recalled }) = reply
+            && (verb == CreditVerb::Stop || !is_recalled)
+        {
+            self.env.clock().sleep_until(next).await;
+        }
+        reply
+    }
+
+    async fn ask(&self) -> Result<CreditReply, DsmError> {
+        let least = NODES_MIN * self.node_room();
+        let reply = self.tell_leader(CreditVerb::Ask { least, wanted: self.wanted.get() }).await;
+        let bytes = reply.as_ref().map_or(0, |reply| reply.bytes);
+        if bytes < self.wanted.take() {
+            self.asks_from.set(self.now() + ASK_AGAIN);
+        }
+        self.bytes.update(|before| before.max(bytes));
+        self.news.notify_all();
+        reply
+    }
+
+    /// Keeps the credit, and has it grow. False: the mount needs it no more.
+    async fn until_recalled(&self) -> bool {
+        while !self.is_ending.get() && self.now().since(self.used_at.get()) < IDLE_MAX {
+            let reply = match self.is_growing() {
+                true => match timeout(self.env.clock(), self.now() + GROWING_MAX, self.ask()).await {
+                    Ok(reply) => reply,
+                    Err(_) => {
+                        self.wanted.set(0);
+                        self.asks_from.set(self.now() + ASK_AGAIN);
+                        self.news.notify_all();
+                        continue;
+                    }
+                },
+                false => match race(self.poll_leader(CreditVerb::Wait), self.changed.notified()).await {
+                    Either::First(reply) => reply,
+                    Either::Second(()) => continue,
+                },
+            };
+            match reply {
+                Ok(CreditReply { bytes: 1.., is_recalled: false }) => {}
+                Err(error) if may_pass(&error) => pause(&self.env).await,
+                _ => return true,
+            }
+        }
+        false
+    }
+
+    /// Runs a store whose changes may draw on the credit.
+    pub(super) async fn cover<T>(&self, store: impl Future<Output = T>) -> T {
+        // Boxed: it would lie in this future twice.
+        let store = Box::pin(store);
+        match self.was_granted.get() {
+            true => self.shared.targets.handle().as_gathered(store).await,
+            false => store.await,
+        }
+    }
+
+    /// Gives the credit back, and asks for no other.
+    pub(super) async fn end(&self) {
+        self.suspend();
+        let released = async {
+            while !self.is_released() {
+                self.news.notified().await;
+            }
+        };
+        let _ = timeout(self.env.clock(), self.now() + RELEASE_MAX, released).await;
+    }
+
+    /// The room of each dirty node: its entry is stored twice, with the mark and without.
+    pub(super) fn node_room(&self) -> u64 {
+        2 * room_for(self.shared.first_block().max(FIRST_BLOCK_BYTES_MIN) + ENTRY_BYTES, ENTRY_RECORDS)
+    }
+
+    /// The room for the unlink of a file of this size.
+    pub(super) fn room_to_unlink(&self, size: u64) -> u64 {
+        let shards = (size / CELL_BYTES + 1).min(self.shared.targets.placement().targets().len() as u64);
+        self.node_room() + shards * SHARD_ROOM
+    }
+
+    /// The room of a change that needs `further` room. It may make a node and its folder dirty.
+    pub(super) fn room_of_change(&self, further: u64) -> u64 {
+        further + 2 * self.node_room()
     }
 }
 
@@ -126,145 +269,62 @@ impl<E: Env> Inner<E> {
             credit.phase.set(Phase::Asking);
             let inner = self.clone();
             self.env.scheduler().spawn(Class::Foreground, "keep a credit", async move {
-                let pause = inner.keep_credit().await;
+                let rest = keep_credit(&inner).await;
                 inner.credit.wanted.set(0);
-                inner.credit.asks_from.set(inner.now() + pause);
-                inner.enter(Phase::Absent);
+                inner.credit.asks_from.set(inner.now() + rest);
+                inner.credit.enter(Phase::Absent);
             });
         }
         true
     }
+}
 
-    fn enter(&self, phase: Phase) {
-        self.credit.phase.set(phase);
-        self.stored.notify_all();
-    }
-
-    async fn tell_leader(&self, verb: CreditVerb) -> Result<CreditReply, DsmError> {
-        let request = CreditRequest { number: self.leases.stamp(), verb };
-        self.shared.targets.handle().credit(request).await
-    }
-
-    /// A request that waits for news. A leader with many holders answers at once, so the mount waits instead.
-    async fn poll_leader(&self, verb: CreditVerb) -> Result<CreditReply, DsmError> {
-        let (next, reply) = (self.now() + POLL, self.tell_leader(verb).await);
-        if let Ok(CreditReply { bytes: 1.., is_recalled }) = reply
-            && (verb == CreditVerb::Stop || !is_recalled)
+/// The life of one credit. Returns how long no other credit is asked for.
+async fn keep_credit<E: Env>(inner: &Rc<Inner<E>>) -> Duration {
+    let credit = &inner.credit;
+    let mut rest = ASK_AGAIN;
+    match inner.credit.ask().await {
+        Ok(CreditReply { bytes: 0, .. }) => return rest,
+        Ok(CreditReply { is_recalled: false, .. })
+            if credit.bytes.get() >= NODES_MIN * inner.credit.node_room() =>
         {
-            self.env.clock().sleep_until(next).await;
+            credit.was_granted.set(true);
+            credit.used_at.set(inner.now());
+            inner.credit.enter(Phase::Held);
+            if !inner.credit.until_recalled().await {
+                rest = Duration::ZERO;
+            }
+            drain(inner).await;
         }
-        reply
+        _ => {}
     }
-
-    async fn ask_for_credit(&self) -> Result<CreditReply, DsmError> {
-        let (credit, least) = (&self.credit, NODES_MIN * self.node_room());
-        let reply = self.tell_leader(CreditVerb::Ask { least, wanted: credit.wanted.get() }).await;
-        let bytes = reply.as_ref().map_or(0, |reply| reply.bytes);
-        if bytes < credit.wanted.take() {
-            credit.asks_from.set(self.now() + ASK_AGAIN);
-        }
-        credit.bytes.update(|before| before.max(bytes));
-        self.stored.notify_all();
-        reply
+    credit.bytes.set(0);
+    inner.credit.enter(Phase::Releasing);
+    while inner.credit.tell_leader(CreditVerb::Release).await.is_err_and(|error| may_pass(&error)) {
+        pause(&inner.env).await;
     }
+    rest
+}
 
-    /// The life of one credit. Returns how long no other credit is asked for.
-    async fn keep_credit(self: &Rc<Self>) -> Duration {
-        let credit = &self.credit;
-        let mut pause = ASK_AGAIN;
-        match self.ask_for_credit().await {
-            Ok(CreditReply { bytes: 0, .. }) => return pause,
-            Ok(CreditReply { is_recalled: false, .. })
-                if credit.bytes.get() >= NODES_MIN * self.node_room() =>
+/// Stores all that rests on the credit. Meanwhile it tells each leader that stores may draw on it.
+async fn drain<E: Env>(inner: &Rc<Inner<E>>) {
+    inner.credit.wanted.set(0);
+    inner.credit.enter(Phase::Draining);
+    let keep_telling = async {
+        loop {
+            if !matches!(inner.credit.poll_leader(CreditVerb::Stop).await, Ok(CreditReply { bytes: 1.., .. }))
             {
-                credit.was_granted.set(true);
-                credit.used_at.set(self.now());
-                self.enter(Phase::Held);
-                if !self.until_recalled().await {
-                    pause = Duration::ZERO;
-                }
-                self.drain().await;
-            }
-            _ => {}
-        }
-        credit.bytes.set(0);
-        self.enter(Phase::Releasing);
-        while self.tell_leader(CreditVerb::Release).await.is_err_and(|error| may_pass(&error)) {
-            self.pause().await;
-        }
-        pause
-    }
-
-    /// Keeps the credit, and has it grow. False: the mount needs it no more.
-    async fn until_recalled(&self) -> bool {
-        let credit = &self.credit;
-        while !credit.is_ending.get() && self.now().since(credit.used_at.get()) < IDLE_MAX {
-            let reply = match credit.is_growing() {
-                true => {
-                    match timeout(self.env.clock(), self.now() + GROWING_MAX, self.ask_for_credit()).await {
-                        Ok(reply) => reply,
-                        Err(_) => {
-                            credit.wanted.set(0);
-                            credit.asks_from.set(self.now() + ASK_AGAIN);
-                            self.stored.notify_all();
-                            continue;
-                        }
-                    }
-                }
-                false => match race(self.poll_leader(CreditVerb::Wait), credit.changed.notified()).await {
-                    Either::First(reply) => reply,
-                    Either::Second(()) => continue,
-                },
-            };
-            match reply {
-                Ok(CreditReply { bytes: 1.., is_recalled: false }) => {}
-                Err(error) if may_pass(&error) => self.pause().await,
-                _ => return true,
+                pause(&inner.env).await;
             }
         }
-        false
-    }
+    };
+    let (Either::First(()) | Either::Second(())) = race(store_gathered(inner), keep_telling).await;
+}
 
-    /// Stores all that rests on the credit. Meanwhile it tells each leader that stores may draw on it.
-    async fn drain(self: &Rc<Self>) {
-        self.credit.wanted.set(0);
-        self.enter(Phase::Draining);
-        let keep_telling = async {
-            loop {
-                if !matches!(self.poll_leader(CreditVerb::Stop).await, Ok(CreditReply { bytes: 1.., .. })) {
-                    self.pause().await;
-                }
-            }
-        };
-        let (Either::First(()) | Either::Second(())) = race(self.store_gathered(), keep_telling).await;
-    }
-
-    /// Stores all dirty nodes. The caller sees to it that nothing is gathered meanwhile.
-    async fn store_gathered(self: &Rc<Self>) {
-        let dirty: Vec<_> = self.dirty.borrow().values().map(|(node, _)| node.clone()).collect();
-        self.store_each(&dirty, Reach::Tidy).await;
-        // A write that waits for media keeps its node dirty. It has nothing to lose.
-        dirty.iter().for_each(|node| node.0.has_gathered.set(false));
-    }
-
-    /// Runs a store whose changes may draw on the credit.
-    pub(super) async fn on_credit<T>(&self, store: impl Future<Output = T>) -> T {
-        // Boxed: it would lie in this future twice.
-        let store = Box::pin(store);
-        match self.credit.was_granted.get() {
-            true => self.shared.targets.handle().as_gathered(store).await,
-            false => store.await,
-        }
-    }
-
-    /// Gives the credit back, and asks for no other.
-    pub(super) async fn end_credit(&self) {
-        self.credit.suspend();
-        let released = async {
-            while !self.credit.is_released() {
-                self.stored.notified().await;
-            }
-        };
-        let _ = timeout(self.env.clock(), self.now() + RELEASE_MAX, released).await;
-    }
+/// Stores all dirty nodes. The caller sees to it that nothing is gathered meanwhile.
+async fn store_gathered<E: Env>(inner: &Rc<Inner<E>>) {
+    let dirty: Vec<_> = inner.unstored.dirty.borrow().values().map(|(node, _)| node.clone()).collect();
+    inner.store_each(&dirty, Reach::Tidy).await;
+    // A write that waits for media keeps its node dirty. It has nothing to lose.
+    dirty.iter().for_each(|node| node.0.has_gathered.set(false));
 }

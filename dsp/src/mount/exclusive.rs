@@ -15,6 +15,6 @@ impl<E: Env> Mount<E> {
 
     /// The size of a file, if the mount has its write lease. The answer holds until the caller next waits.
     pub fn exclusive_size(&self, node: &Node<E>) -> Option<u64> {
-        self.0.is_exclusive(node).then(|| node.with_cached(|cached| cached.now.inode.size)).flatten()
+        self.0.cache.is_exclusive(node).then(|| node.with_cached(|cached| cached.now.inode.size)).flatten()
     }
 }

@@ -105,15 +105,16 @@ impl<E: Env> Mount<E> {
         let inner = &self.0;
         let held =
             inner.leases.count() + inner.leases.open_sessions() + usize::from(!inner.credit.is_released());
-        (held + inner.dirty.borrow().len() + inner.unmade_folders.get()) as u64 + inner.gathered_bytes.get()
+        (held + inner.unstored.dirty.borrow().len() + inner.unmade_folders.get()) as u64
+            + inner.unstored.gathered_bytes.get()
     }
 
     /// Whether it has no backlog, and changes nothing in the background. The caller knows whether calls are under way.
     pub fn is_still(&self) -> bool {
         let inner = &self.0;
-        inner.shared.end_uses_soon();
+        inner.shared.uses.end_uses_soon();
         self.backlog() == 0
-            && inner.claims.get() == 0
+            && inner.young.claims.get() == 0
             && inner.shared.uses.are_told()
             && !Endpoint::of(&inner.env).is_some_and(|endpoint| endpoint.has_abandoned_changes())
     }
@@ -149,14 +150,14 @@ impl<E: Env> Mount<E> {
                 Ok::<_, FsError>(directory)
             });
             let directory = directory.transpose()?;
-            let node = Node::new(object, places.restore(at)?, directory, &inner.dropped_at);
+            let node = Node::new(object, places.restore(at)?, directory, &inner.cache.dropped_at);
             node.0.has_lost.set(loss.is_some());
             node.0.failure.replace(loss.map(|loss| (1, loss.restore())));
             node.0.data.opens.set(opens);
             if let Some(file) = file {
                 inner.keep_handle(&node, file.restore(object, &mut places)?);
             }
-            inner.nodes.borrow_mut().insert(object, Rc::downgrade(&node.0));
+            inner.cache.nodes.borrow_mut().insert(object, Rc::downgrade(&node.0));
             named.push((node, parent.map(object_of).transpose()?, name));
         }
         let nodes = BTreeMap::from_iter(named.iter().map(|(node, ..)| (node.object(), node.clone())));
@@ -172,8 +173,12 @@ impl<E: Env> Mount<E> {
     pub fn adopt_lost(&self, image: MountImage) -> Result<BTreeMap<ObjectId, Node<E>>, FsError> {
         self.note_lost();
         let adopt = |NodeImage { object, opens, .. }| {
-            let node =
-                Node::new(object_of(object)?, self.0.root.0.at.borrow().clone(), None, &self.0.dropped_at);
+            let node = Node::new(
+                object_of(object)?,
+                self.0.root.0.at.borrow().clone(),
+                None,
+                &self.0.cache.dropped_at,
+            );
             node.0.data.opens.set(opens);
             Ok((node.object(), node))
         };

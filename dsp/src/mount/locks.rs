@@ -10,15 +10,34 @@ use daos_dsr::client::{Change, ContainerEpochs, Punch};
 use daos_types::ObjectId;
 use daos_xstream::{Env, boxed, sync::Semaphore};
 
-use super::{DROPPED_LOCKS, Inner, Mount, Node, storing::Reach};
+use super::{
+    DROPPED_LOCKS, Mount, Node,
+    patience::{patiently, pause},
+    storing::Reach,
+};
 use crate::{
     FileLock, FsError, LockKind,
-    lease::{Lease, Mode},
-    timed::file_locks::{Held, LOCKS, LockCall, Outcome, encode},
+    fs::Shared,
+    lease::{Lease, Leases, Mode},
+    timed::{
+        file_locks,
+        file_locks::{Held, LOCKS, LockCall, Outcome, encode},
+    },
 };
+use daos_dsr::client::Container;
+use daos_xstream::Clock;
+use std::collections::BTreeMap;
+
+/// The locks that a mount keeps.
+pub(super) struct Locks<E: Env> {
+    env: E,
+    shared: Rc<Shared<Container<E>>>,
+    leases: Rc<Leases<E>>,
+    files: RefCell<BTreeMap<ObjectId, Rc<LocalLocks>>>,
+}
 
 /// The locks of one file.
-pub(super) struct LocalLocks {
+struct LocalLocks {
     /// One call at a time.
     turn: Rc<Semaphore>,
     kept: RefCell<Option<Kept>>,
@@ -39,7 +58,7 @@ impl<E: Env> Mount<E> {
         kind: LockKind,
         lock: FileLock,
     ) -> Result<Option<FileLock>, FsError> {
-        self.0.change_locks(node.object(), LockCall::Lock, kind, lock).await
+        self.0.locks.change_locks(node.object(), LockCall::Lock, kind, lock).await
     }
 
     /// Takes a lock that only owners on this mount can share. Any lock of another client on these bytes is in its way.
@@ -50,7 +69,7 @@ impl<E: Env> Mount<E> {
         kind: LockKind,
         lock: FileLock,
     ) -> Result<Option<FileLock>, FsError> {
-        self.0.change_locks(node.object(), LockCall::LockForOneHandle, kind, lock).await
+        self.0.locks.change_locks(node.object(), LockCall::LockForOneHandle, kind, lock).await
     }
 
     /// Says which lock would be in the way.
@@ -61,7 +80,7 @@ impl<E: Env> Mount<E> {
         kind: LockKind,
         lock: FileLock,
     ) -> Result<Option<FileLock>, FsError> {
-        self.0.change_locks(node.object(), LockCall::Test, kind, lock).await
+        self.0.locks.change_locks(node.object(), LockCall::Test, kind, lock).await
     }
 
     /// Gives up what an owner has locked between two bytes, both included. What the file has gathered is stored first.
@@ -76,19 +95,23 @@ impl<E: Env> Mount<E> {
     ) -> Result<(), FsError> {
         self.0.store(node, Reach::Data).await;
         let gone = FileLock { owner, process: 0, first, last, exclusive: false };
-        self.0.change_locks(node.object(), LockCall::Unlock, kind, gone).await.map(drop)
+        self.0.locks.change_locks(node.object(), LockCall::Unlock, kind, gone).await.map(drop)
     }
 }
 
-impl<E: Env> Inner<E> {
+impl<E: Env> Locks<E> {
+    pub(super) fn new(env: &E, shared: &Rc<Shared<Container<E>>>, leases: &Rc<Leases<E>>) -> Self {
+        Self { env: env.clone(), shared: shared.clone(), leases: leases.clone(), files: RefCell::default() }
+    }
+
     fn locks_of(&self, file: ObjectId) -> Rc<LocalLocks> {
         let new = || Rc::new(LocalLocks { turn: Semaphore::new(1), kept: RefCell::default() });
-        self.locks.borrow_mut().entry(file).or_insert_with(new).clone()
+        self.files.borrow_mut().entry(file).or_insert_with(new).clone()
     }
 
     fn let_go_of_locks(&self, file: ObjectId, local: Rc<LocalLocks>) {
         if Rc::strong_count(&local) == 2 && local.kept.borrow().is_none() {
-            self.locks.borrow_mut().remove(&file);
+            self.files.borrow_mut().remove(&file);
         }
     }
 
@@ -111,7 +134,7 @@ impl<E: Env> Inner<E> {
                 return outcome;
             }
             Box::pin(self.store_kept(file, &local)).await?;
-            Box::pin(self.shared.change_locks(file, call, own)).await
+            Box::pin(file_locks::change_locks(&self.shared, file, call, own)).await
         };
         let changed = changed.await;
         self.let_go_of_locks(file, local);
@@ -125,7 +148,7 @@ impl<E: Env> Inner<E> {
         own: Held,
     ) -> Option<Result<Option<FileLock>, FsError>> {
         let mut kept = local.kept.borrow_mut();
-        let kept = kept.as_mut().filter(|kept| kept.lease.excludes_others(self.now()))?;
+        let kept = kept.as_mut().filter(|kept| kept.lease.excludes_others(self.env.clock().now()))?;
         Some(call.apply(&kept.locks, own).map(|outcome| match outcome {
             Outcome::Refused(other) => Some(other.lock),
             Outcome::Granted(locks) => {
@@ -137,12 +160,12 @@ impl<E: Env> Inner<E> {
 
     async fn lease_locks(&self, file: ObjectId, local: &LocalLocks, own: u128) -> Result<(), FsError> {
         self.store_kept(file, local).await?;
-        let at = self.shared.place_of_locks(file)?;
+        let at = file_locks::place_of_locks(&self.shared, file)?;
         let Some(lease) = self.leases.acquire(at.address()?, Some(&at.dkey), Mode::Write).await else {
             return Ok(());
         };
         let stamp = self.leases.stamp();
-        let stored = self.shared.read_locks(&at).await?;
+        let stored = file_locks::read_locks(&at).await?;
         if lease.is_held_since(stamp) && stored.iter().all(|held| held.handle == own) {
             local.kept.replace(Some(Kept { lease, locks: stored.clone(), stored }));
         }
@@ -158,10 +181,10 @@ impl<E: Env> Inner<E> {
             .filter(|kept| kept.locks != kept.stored)
             .map(|kept| encode(&kept.locks));
         if let Some(record) = changed {
-            let (at, records) = (self.shared.place_of_locks(file)?, [(LOCKS, &record[..])]);
+            let (at, records) = (file_locks::place_of_locks(&self.shared, file)?, [(LOCKS, &record[..])]);
             let change =
                 if record.is_empty() { Change::Remove(Punch::Dkey(&at.dkey)) } else { Change::Set(&records) };
-            self.patiently(async || Ok(at.document.change_if(&at.dkey, &[], change).await?)).await?;
+            patiently(&self.env, async || Ok(at.document.change_if(&at.dkey, &[], change).await?)).await?;
         }
         local.kept.take();
         Ok(())
@@ -173,7 +196,7 @@ impl<E: Env> Inner<E> {
             local.kept.borrow().as_ref().is_some_and(|kept| Rc::ptr_eq(&kept.lease, lease))
         };
         let Some(file) = lease.dkey().and_then(ObjectId::from_bytes) else { return };
-        let Some(local) = self.locks.borrow().get(&file).cloned() else { return };
+        let Some(local) = self.files.borrow().get(&file).cloned() else { return };
         if self.leases.is_suspended() && self.env.has_defect(DROPPED_LOCKS) {
             local.kept.take();
         }
@@ -183,7 +206,7 @@ impl<E: Env> Inner<E> {
             drop(turn);
             match stored {
                 Err(_) if self.leases.is_over() => drop(local.kept.take()),
-                Err(_) => self.pause().await,
+                Err(_) => pause(&self.env).await,
                 Ok(()) => {}
             }
         }

@@ -7,7 +7,6 @@
 use std::rc::Rc;
 
 use daos_dsr::client::{Anchor, Container, Page};
-use daos_types::ObjectId;
 use daos_xstream::{Clock, Env, Time, boxed};
 
 use super::{
@@ -16,11 +15,10 @@ use super::{
     storing::Reach,
 };
 use crate::{
-    Directory, FileType, FsError, Inode,
+    FsError,
     directory::{Place, entry::Read, path::check_name},
-    format::{folder::OWN_DKEY, inode::ALL, layout},
+    format::inode::ALL,
     lease::{Lease, Mode},
-    timed::spread::has_one_shard,
 };
 
 /// Names that are listed at once. A folder of fewer is cached as a whole.
@@ -48,7 +46,7 @@ impl<E: Env> Mount<E> {
                 seen => break Some((node, seen?)),
             }
         };
-        let until = inner.promise_name(parent, name, found.as_ref().map(|(node, _)| node.object()));
+        let until = inner.cache.promise_name(parent, name, found.as_ref().map(|(node, _)| node.object()));
         Ok((found, until))
     }
 
@@ -60,64 +58,6 @@ impl<E: Env> Mount<E> {
 }
 
 impl<E: Env> Inner<E> {
-    /// The lease of a whole document of a folder.
-    pub(super) async fn lease_of(&self, place: &Place<Container<E>>, mode: Mode) -> Option<Rc<Lease>> {
-        let at =
-            place.address().ok().filter(|at| layout::is_folder(at.object) && has_one_shard(at.object))?;
-        self.leases.acquire(at, None, mode).await
-    }
-
-    pub(super) async fn folder_lease(
-        &self,
-        directory: &Directory<Container<E>>,
-        mode: Mode,
-    ) -> Option<Rc<Lease>> {
-        self.lease_of(&directory.place_of(OWN_DKEY), mode).await
-    }
-
-    /// What is cached of a name, and under which lease.
-    pub(super) fn cached_name(&self, parent: &Node<E>, name: &[u8]) -> Option<(Name, Rc<Lease>)> {
-        let (folder, now) = (parent.folder().ok()?, self.now());
-        let part = self.shared.known_parts(parent.object()).map(|parts| parts.place_of(name).document.id());
-        let all = folder.names.borrow();
-        let answers = part.into_iter().chain([parent.object()]).filter_map(|document| {
-            let names = all.get(&document).filter(|names| names.lease.allows(Mode::Read, now))?;
-            Some((names.get(name), names.lease.clone())).filter(|(known, _)| *known != Name::Unknown)
-        });
-        answers.into_iter().next()
-    }
-
-    /// Until when the kernel may believe that a name is that of this object, or of none.
-    pub(super) fn promise_name(&self, parent: &Node<E>, name: &[u8], object: Option<ObjectId>) -> Time {
-        match self.cached_name(parent, name) {
-            Some((known, lease)) if known == object.map_or(Name::Absent, Name::Of) => {
-                lease.promise(self.now())
-            }
-            _ => self.now(),
-        }
-    }
-
-    /// Caches what has a name, if `document` has been leased since `stamp`.
-    pub(super) fn remember_name(
-        &self,
-        parent: &Node<E>,
-        (document, name): (ObjectId, &[u8]),
-        value: Name,
-        stamp: u64,
-    ) {
-        if let (Ok(folder), Some(lease)) = (parent.folder(), self.leases.covering(document, None, stamp)) {
-            folder.with_names(document, &lease, |names| names.set(name, value));
-        }
-    }
-
-    /// Whether no name of a folder has been changed by this mount since `stamp`, or is being changed.
-    pub(super) fn is_quiet_since(&self, node: &Node<E>, stamp: u64) -> bool {
-        let is_quiet = |folder: &super::node::Folder<E>| {
-            folder.names_changed_at.get() < stamp && folder.busy.borrow().is_empty()
-        };
-        node.0.changing.get() == 0 && node.0.changed_at.get() < stamp && node.folder().is_ok_and(is_quiet)
-    }
-
     /// The node that has a name, and its inode.
     pub(super) async fn find(
         self: &Rc<Self>,
@@ -125,11 +65,11 @@ impl<E: Env> Inner<E> {
         name: &[u8],
     ) -> Result<Option<(Node<E>, Known)>, FsError> {
         check_name(name)?;
-        match self.cached_name(parent, name) {
+        match self.cache.cached_name(parent, name) {
             Some((Name::Absent, _)) => return Ok(None),
             Some((Name::Of(object), _)) => {
-                let node = self.nodes.borrow().get(&object).map(Node);
-                if let Some((known, node)) = node.and_then(|node| Some((self.known(&node)?, node))) {
+                let node = self.cache.nodes.borrow().get(&object).map(Node);
+                if let Some((known, node)) = node.and_then(|node| Some((self.cache.known(&node)?, node))) {
                     node.set_name(parent, name);
                     return Ok(Some((node, known)));
                 }
@@ -146,23 +86,23 @@ impl<E: Env> Inner<E> {
         name: &[u8],
     ) -> Result<Option<(Node<E>, Known)>, FsError> {
         let place = parent.directory()?.place_of(name);
-        self.lease_of(&place, Mode::Read).await;
-        self.lease_of(&self.shared.place_of_new(&place), Mode::Read).await;
+        self.cache.lease_of(&place, Mode::Read).await;
+        self.cache.lease_of(&self.shared.parts.place_of_new(&place), Mode::Read).await;
         self.store_way(parent).await;
         self.store_name(parent, name).await;
         let stamp = self.leases.stamp();
         let read = self.shared.read(&place, self.shared.read_epoch(), &ALL).await?;
-        if self.is_quiet_since(parent, stamp) {
+        if parent.is_quiet_since(stamp) {
             // In a folder that has spread, a name that is absent can only come in its part.
             let (at, value) = match &read {
                 Some(read) => (read.name_at().clone(), Name::Of(read.inode.object)),
-                None => (self.shared.place_of_new(&place), Name::Absent),
+                None => (self.shared.parts.place_of_new(&place), Name::Absent),
             };
-            self.remember_name(parent, (at.document.id(), name), value, stamp);
+            self.cache.remember_name(parent, (at.document.id(), name), value, stamp);
         }
         let Some(read) = read else { return Ok(None) };
-        let node = self.node_of(parent, name, &read.inode, &read.at)?;
-        if self.is_dirty(&node) || node.0.changed_at.get() >= stamp {
+        let node = self.cache.node_of(parent, name, &read.inode, &read.at)?;
+        if self.unstored.is_dirty(&node) || node.0.changed_at.get() >= stamp {
             // The answer may lack a change that had returned before this call.
             match self.contents(&node).await {
                 Err(FsError::NotFound(_)) => {}
@@ -173,47 +113,19 @@ impl<E: Env> Inner<E> {
         Ok(Some((node, known)))
     }
 
-    /// The node of an inode that was found under a name.
-    pub(super) fn node_of(
-        &self,
-        parent: &Node<E>,
-        name: &[u8],
-        inode: &Inode,
-        at: &Place<Container<E>>,
-    ) -> Result<Node<E>, FsError> {
-        let known = self.nodes.borrow().get(&inode.object).map(Node);
-        let node = match known {
-            Some(node) => node,
-            None => {
-                let is_folder = inode.file_type == FileType::Directory;
-                let directory = is_folder.then(|| parent.directory()?.child(name, inode)).transpose()?;
-                let node = Node::new(inode.object, at.clone(), directory, &self.dropped_at);
-                self.nodes.borrow_mut().insert(inode.object, Rc::downgrade(&node.0));
-                node
-            }
-        };
-        node.set_name(parent, name);
-        Ok(node)
-    }
-
-    /// The inode of a node, if it is cached under a lease that holds.
-    pub(super) fn known(&self, node: &Node<E>) -> Option<Known> {
-        node.under(Mode::Read, self.now(), |cached| (cached.now.clone(), Some(cached.lease.clone())))
-    }
-
     /// Takes in what was read of a node after `stamp`.
     fn learn(&self, node: &Node<E>, read: &Read<Container<E>>, stamp: u64) -> Known {
-        if let Some(known) = self.known(node) {
+        if let Some(known) = self.cache.known(node) {
             return known;
         }
         let contents = Contents::of(read);
         let name = &read.name_at().dkey;
         let is_moving = node.parent().is_some_and(|parent| {
-            self.is_pending(&parent, name) || parent.folder().is_ok_and(|folder| folder.is_busy(name))
+            parent.is_pending(name) || parent.folder().is_ok_and(|folder| folder.is_busy(name))
         });
         if node.0.changing.get() > 0
             || node.0.changed_at.get() >= stamp
-            || self.is_dirty(node) && node.0.folder.is_none()
+            || self.unstored.is_dirty(node) && node.0.folder.is_none()
         {
             return (contents, None);
         }
@@ -231,7 +143,7 @@ impl<E: Env> Inner<E> {
 
     /// The inode of a node, wherever others have moved it while it is open.
     pub(super) async fn contents(self: &Rc<Self>, node: &Node<E>) -> Result<Known, FsError> {
-        match self.known(node) {
+        match self.cache.known(node) {
             Some(known) => Ok(known),
             None => Box::pin(self.load(node)).await,
         }
@@ -244,7 +156,7 @@ impl<E: Env> Inner<E> {
         if node.0.data.opens.get() > 0 || node.object() == self.root.object() {
             self.leases.acquire(at.address()?, Some(&at.dkey), Mode::Read).await;
         } else {
-            self.lease_of(&at, Mode::Read).await;
+            self.cache.lease_of(&at, Mode::Read).await;
         }
         if let Some(parent) = node.parent() {
             // Its unlink may be gathered.
@@ -256,7 +168,7 @@ impl<E: Env> Inner<E> {
         };
         let at = node.0.at.borrow().clone();
         let found = match (read(&at).await, node.handle()) {
-            (Err(FsError::NotFound(_)), Some(file)) => file.0.wherever(read).await?,
+            (Err(FsError::NotFound(_)), Some(file)) => file.0.tracker.wherever(read).await?,
             (found, _) => found?,
         };
         Ok(self.learn(node, &found, stamp))
@@ -268,7 +180,7 @@ impl<E: Env> Inner<E> {
         anchor: &Anchor,
     ) -> Result<Page<Vec<u8>>, FsError> {
         let (folder, directory, is_start) = (node.folder()?, node.directory()?, anchor.to_bytes().is_empty());
-        let lease = self.folder_lease(&directory, Mode::Read).await.filter(|_| is_start);
+        let lease = self.cache.folder_lease(&directory, Mode::Read).await.filter(|_| is_start);
         let cached = lease.as_ref().and_then(|lease| {
             folder.with_names(node.object(), lease, |names| {
                 let is_whole = names.is_complete && !names.known.values().any(|name| *name == Name::Unknown);
@@ -283,10 +195,10 @@ impl<E: Env> Inner<E> {
         let stamp = self.leases.stamp();
         let page = directory.list(anchor, PAGE_NAMES).await?;
         if let Some(lease) = lease.filter(|lease| lease.is_held_since(stamp)) {
-            let is_whole = page.next.is_none() && self.shared.known_parts(node.object()).is_none();
+            let is_whole = page.next.is_none() && self.shared.parts.known(node.object()).is_none();
             folder.with_names(node.object(), &lease, |names| {
                 names.was_listed = true;
-                if is_whole && self.is_quiet_since(node, stamp) && !self.has_pending_names(node) {
+                if is_whole && node.is_quiet_since(stamp) && !node.has_pending_names() {
                     let known =
                         |name: &Vec<u8>| Some(names.get(name)).filter(|known| matches!(known, Name::Of(_)));
                     names.known = page

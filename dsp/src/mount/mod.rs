@@ -8,6 +8,9 @@
 //! | a read lease | is answered from memory | the same, and the cache is dropped |
 //! | a write lease | the same | is made in memory and then stored: before the call returns, or with write-back within a second |
 //!
+//! Its parts have their own state: the [`cache`] of nodes, the [`unstored`] changes, their [`credit`], the [`young`] open files, and
+//! [`locks`]. The other modules make calls of them.
+//!
 //! # Invariants
 //!
 //! * What one process has written, every other sees when the call has returned.
@@ -21,24 +24,19 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
     rc::Rc,
 };
 
 use daos_dsr::client::{Container, TargetObjects};
-use daos_types::ObjectId;
 use daos_xstream::{
     Clock, Env, Time, boxed,
-    sync::{Budget, Notify, Semaphore},
+    sync::{Budget, Semaphore},
 };
 
-use crate::{
-    Fs, FsError, Inode,
-    fs::{Shared, weak_map::WeakMap},
-    lease::Leases,
-};
+use crate::{Fs, FsError, Inode, fs::Shared, lease::Leases};
 
 mod attributes;
+mod cache;
 mod credit;
 mod exclusive;
 mod gathered;
@@ -49,12 +47,15 @@ mod names;
 mod new_folders;
 mod node;
 mod open;
+mod patience;
 mod read_ahead;
 mod reading;
 mod room;
 mod schedule;
 mod storing;
+mod unstored;
 mod writing;
+mod young;
 
 pub use handover::{DROPPED_LOCKS, FORGOTTEN_USE, MountImage};
 pub use node::Node;
@@ -112,31 +113,18 @@ struct Inner<E: Env> {
     options: MountOptions,
     leases: Rc<Leases<E>>,
     root: Node<E>,
-    nodes: RefCell<WeakMap<ObjectId, node::State<E>>>,
-    /// The stamp of the last change of any node that was dropped.
-    dropped_at: Rc<Cell<u64>>,
-    /// Nodes with changes to store, and since when.
-    dirty: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
-    /// Open files whose use has yet to begin at their homes, or to be stored there, and since when.
-    young: RefCell<BTreeMap<ObjectId, (Node<E>, Time)>>,
-    /// A young file's use could not begin. While there are young files, an open then asks at once, and so hears of a limit.
-    are_uses_refused: Cell<bool>,
-    /// Young files whose use is beginning in the background.
-    claims: Cell<usize>,
+    cache: cache::Cache<E>,
+    unstored: unstored::Unstored<E>,
+    young: young::Young<E>,
     /// Gathered `mkdir` calls that are being stored.
     unmade_folders: Cell<usize>,
     is_tended: Cell<bool>,
     stores: Rc<Semaphore>,
-    /// Gathered bytes or nodes were stored, a write has ended, or the credit has changed.
-    stored: Notify,
-    gathered_bytes: Cell<u64>,
-    /// The room that the gathered data needs in the pool, and that of the other changes beyond a node's usual room.
-    gathered_room: Cell<u64>,
-    credit: credit::Credit,
+    credit: credit::Credit<E>,
     /// Why gathered changes were lost since the last sync of a folder.
     unreported: RefCell<Option<FsError>>,
     read_ahead: Rc<Budget>,
-    locks: RefCell<BTreeMap<ObjectId, Rc<locks::LocalLocks>>>,
+    locks: locks::Locks<E>,
 }
 
 impl<E: Env> Mount<E> {
@@ -144,29 +132,24 @@ impl<E: Env> Mount<E> {
     pub fn new(fs: Fs<Container<E>>, options: MountOptions) -> Self {
         let (shared, io) = (fs.0.clone(), fs.0.targets.handle().objects());
         shared.spreads_folders.set(false);
-        let (dropped_at, env) = (Rc::default(), io.env().clone());
+        let (env, leases) = (io.env().clone(), Leases::new(io, shared.options.read_at.is_some()));
+        let (cache, unstored) = (cache::Cache::new(&env, &shared, &leases), unstored::Unstored::new());
         let inner = Rc::new(Inner {
+            root: Node::root(fs.root(), &cache.dropped_at),
+            young: young::Young::new(&shared.uses),
+            credit: credit::Credit::new(&env, &shared, &leases, &unstored.stored),
+            locks: locks::Locks::new(&env, &shared, &leases),
             env,
-            leases: Leases::new(io, shared.options.read_at.is_some()),
-            root: Node::root(fs.root(), &dropped_at),
             shared,
             options,
-            nodes: RefCell::default(),
-            dropped_at,
-            dirty: RefCell::default(),
-            young: RefCell::default(),
-            are_uses_refused: Cell::new(false),
-            claims: Cell::new(0),
+            leases,
+            cache,
+            unstored,
             unmade_folders: Cell::new(0),
             is_tended: Cell::new(false),
             stores: Semaphore::new(STORES_AT_ONCE),
-            stored: Notify::new(),
-            gathered_bytes: Cell::new(0),
-            gathered_room: Cell::new(0),
-            credit: credit::Credit::default(),
             unreported: RefCell::default(),
             read_ahead: Budget::new(READ_AHEAD_BYTES_MAX),
-            locks: RefCell::default(),
         });
         let weak = Rc::downgrade(&inner);
         inner.leases.settle_with(Box::new(move |lease| {
@@ -198,19 +181,19 @@ impl<E: Env> Mount<E> {
 
     /// What it holds.
     pub fn counts(&self) -> Counts {
-        Counts { leases: self.0.leases.count(), gathered_bytes: self.0.gathered_bytes.get() }
+        Counts { leases: self.0.leases.count(), gathered_bytes: self.0.unstored.gathered_bytes.get() }
     }
 
     /// Whether calls have returned whose changes are not stored, or were lost since the last [`sync_all`](Self::sync_all).
     pub fn has_unsynced(&self) -> bool {
         self.0.unreported.borrow().is_some()
-            || self.0.dirty.borrow().values().any(|(node, _)| node.0.has_gathered.get())
+            || self.0.unstored.dirty.borrow().values().any(|(node, _)| node.0.has_gathered.get())
     }
 
     /// Stores all that was gathered until now. What fails is left for a sync to report.
     #[boxed]
     pub async fn store_all(&self) {
-        let dirty: Vec<_> = self.0.dirty.borrow().values().map(|(node, _)| node.clone()).collect();
+        let dirty: Vec<_> = self.0.unstored.dirty.borrow().values().map(|(node, _)| node.clone()).collect();
         self.0.store_each(&dirty, storing::Reach::All).await;
     }
 
@@ -225,7 +208,7 @@ impl<E: Env> Mount<E> {
     #[boxed]
     pub async fn end(&self) -> Result<(), FsError> {
         let synced = self.sync_all().await;
-        self.0.end_credit().await;
+        self.0.credit.end().await;
         self.0.leases.end().await;
         synced.and(self.0.unreported.take().map_or(Ok(()), Err))
     }

@@ -16,11 +16,7 @@ use super::{
     Inner, Node,
     node::{Contents, Folder, Own},
 };
-use crate::{
-    FsError, Inode,
-    format::folder::OwnTimes,
-    lease::{Lease, Mode},
-};
+use crate::{FsError, format::folder::OwnTimes, lease::Lease};
 
 /// Folders that are being stored, at most. Those of one parent are stored in turn, and a recall waits for all of them.
 const UNMADE_MAX: usize = 32;
@@ -44,17 +40,6 @@ impl<E: Env> Folder<E> {
 }
 
 impl<E: Env> Inner<E> {
-    /// The lease of a folder that is to be made.
-    pub(super) async fn lease_of_new(
-        &self,
-        parent: &Node<E>,
-        name: &[u8],
-        inode: &Inode,
-        mode: Mode,
-    ) -> Result<Option<Rc<Lease>>, FsError> {
-        Ok(self.folder_lease(&parent.directory()?.child(name, inode)?, mode).await)
-    }
-
     pub(super) fn may_gather_folder(&self) -> bool {
         self.unmade_folders.get() < UNMADE_MAX
     }
@@ -92,7 +77,7 @@ impl<E: Env> Inner<E> {
         let Ok(folder) = node.folder() else { return };
         let _one = folder.making.acquire().await;
         let Some(entry) = folder.unmade.borrow().clone() else { return };
-        if let Err(error) = self.on_credit(self.insert_entry(node, &entry)).await {
+        if let Err(error) = self.credit.cover(self.insert_entry(node, &entry)).await {
             let error = cause_of(node, error);
             drop((folder.names.take(), folder.own.take(), folder.refusal.replace(Some(error.clone()))));
             self.fail(node, error);

@@ -390,4 +390,54 @@ impl<E: Env> Node<E> {
             _ => Ok(()),
         }
     }
+
+    /// Whether no name of a folder has been changed by this mount since `stamp`, or is being changed.
+    pub(super) fn is_quiet_since(&self, stamp: u64) -> bool {
+        let is_quiet =
+            |folder: &Folder<E>| folder.names_changed_at.get() < stamp && folder.busy.borrow().is_empty();
+        self.0.changing.get() == 0 && self.0.changed_at.get() < stamp && self.folder().is_ok_and(is_quiet)
+    }
+
+    pub(super) fn with_gathered_names<R>(&self, look: impl FnOnce(&mut Pending<E>) -> R) -> Option<R> {
+        self.0.folder.as_ref()?.pending.borrow_mut().as_mut().map(look)
+    }
+
+    pub(super) fn has_pending_names(&self) -> bool {
+        self.with_gathered_names(|pending| !pending.created.is_empty() || !pending.removed.is_empty())
+            == Some(true)
+    }
+
+    pub(super) fn is_pending(&self, name: &[u8]) -> bool {
+        self.with_gathered_names(|pending| {
+            pending.created.contains_key(name) || pending.removed.contains(name)
+        }) == Some(true)
+    }
+
+    pub(super) fn is_clean(&self) -> bool {
+        let data = &self.0.data;
+        !data.state.has_writes_in_flight()
+            && data.gathered.borrow().is_empty()
+            && !self.is_unmade()
+            && !self.has_pending_names()
+            && self.with_gathered_names(|pending| pending.changes.is_some()) != Some(true)
+            && self.with_cached(|cached| cached.stored.as_ref() == Some(&cached.now)) != Some(false)
+    }
+
+    /// The library's handle of an open file.
+    pub(super) fn open_handle(&self) -> Result<File<Container<E>>, FsError> {
+        self.handle().ok_or_else(|| FsError::Invalid("the file is not open".to_owned()))
+    }
+
+    /// Changes the cached first block.
+    pub(super) fn write_first(&self, offset: u64, head: &[u8]) {
+        self.with_cached(|cached| {
+            if !head.is_empty() {
+                let (mut first, end) =
+                    (Vec::from(std::mem::take(&mut cached.now.first)), offset as usize + head.len());
+                first.resize(first.len().max(end), 0);
+                first[offset as usize..end].copy_from_slice(head);
+                cached.now.first = Bytes::from(first);
+            }
+        });
+    }
 }

@@ -5,11 +5,8 @@ use std::rc::Rc;
 use daos_dsr::client::Container;
 use daos_xstream::{Bug, Clock, Env, Time, boxed};
 
-use super::{
-    Inner, Mount, Node, Seen,
-    storing::{Reach, is_away},
-};
-use crate::{File, FsError, file::stored_bytes::WINDOW_BYTES, lease::Mode};
+use super::{Inner, Mount, Node, Seen, storing::Reach};
+use crate::{File, FsError, file::stored_bytes::WINDOW_BYTES};
 
 impl<E: Env> Mount<E> {
     /// Opens a regular file. It lasts until it is closed as often as it was opened, whatever becomes of its names.
@@ -37,7 +34,7 @@ impl<E: Env> Mount<E> {
         if data.opens.get() > 0 {
             return flushed;
         }
-        inner.young.borrow_mut().remove(&node.object());
+        inner.young.files.borrow_mut().remove(&node.object());
         node.0.has_lost.set(false);
         data.is_written.set(false);
         let was_written = data.written_at.take() != Time::default();
@@ -49,7 +46,8 @@ impl<E: Env> Mount<E> {
         let Some(file) = data.handle.take() else { return flushed };
         let close = async {
             // The end of its use may remove an orphan, and a later store would bring it back.
-            let is_dirty_orphan = inner.is_dirty(node) && inner.shared.is_orphan(&node.0.at.borrow());
+            let is_dirty_orphan =
+                inner.unstored.is_dirty(node) && inner.shared.is_orphan(&node.0.at.borrow());
             let _through = if is_dirty_orphan || file.0.is_unsettled() {
                 Some(inner.through(node).await?)
             } else {
@@ -93,21 +91,16 @@ impl<E: Env> Inner<E> {
             .filter(|file| file.0.is_of_version(known.0.inode.changed, known.0.inode.is_being_written()))
         {
             Some(file) => {
-                file.0.reopen_at(at);
+                file.0.tracker.reopen_at(at);
                 file
             }
             None => File::at(&self.shared, at, &known.0.inode)?,
         };
         self.keep_handle(node, file);
-        if self.are_uses_refused.get() || !self.is_kept_by_lease(node) {
-            Box::pin(self.begin_use(node)).await?;
+        if self.young.are_uses_refused.get() || !self.cache.is_kept_by_lease(node) {
+            Box::pin(self.young.begin_use(node)).await?;
         }
         self.seen(node, known, asked).await
-    }
-
-    /// Whether a file stays until its lease is given back. An orphan is doomed by the end of its last use, before any recall.
-    pub(super) fn is_kept_by_lease(&self, node: &Node<E>) -> bool {
-        node.under(Mode::Read, self.now(), |_| ()).is_some() && !self.shared.is_orphan(&node.0.at.borrow())
     }
 
     /// A file that this mount has made is open.
@@ -117,72 +110,23 @@ impl<E: Env> Inner<E> {
     }
 
     pub(super) fn keep_handle(self: &Rc<Self>, node: &Node<E>, file: File<Container<E>>) {
-        if self.shared.tells_uses() && !file.0.is_protected() {
+        if self.shared.tells_uses() && !file.0.tracker.is_protected() {
             self.note_young(node);
         }
         node.0.data.handle.replace(Some(file));
     }
 
     fn note_young(self: &Rc<Self>, node: &Node<E>) {
-        self.young.borrow_mut().entry(node.object()).or_insert_with(|| (node.clone(), self.now()));
+        self.young.files.borrow_mut().entry(node.object()).or_insert_with(|| (node.clone(), self.now()));
         self.tend();
     }
 
     /// An open file is being written under its lease. Its use is stored before that lease ends.
     pub(super) fn note_writer(self: &Rc<Self>, node: &Node<E>) {
-        if !node.0.data.is_written.get() && node.handle().is_some_and(|file| !file.0.is_use_stored()) {
+        if !node.0.data.is_written.get() && node.handle().is_some_and(|file| !file.0.tracker.is_use_stored())
+        {
             node.0.data.is_written.set(true);
             self.note_young(node);
-        }
-    }
-
-    /// Stores the use of a file that was written. If a full pool refuses that, it is used as a reader's is, so that it can be removed.
-    async fn store_use(&self, node: &Node<E>, file: &File<Container<E>>) -> Result<(), FsError> {
-        if node.0.data.is_written.get() {
-            match Box::pin(file.0.claim_to_write()).await {
-                Ok(()) => {}
-                Err(FsError::Storage(error)) if is_away(&error) => return Err(error.into()),
-                Err(_) => node.0.data.is_written.set(false),
-            }
-        }
-        Ok(())
-    }
-
-    /// Has the home of an open file know of this mount. Fails if the file has gone before.
-    pub(super) async fn begin_use(&self, node: &Node<E>) -> Result<(), FsError> {
-        let Some(file) = node.handle().filter(|_| self.young.borrow().contains_key(&node.object())) else {
-            return Ok(());
-        };
-        self.store_use(node, &file).await?;
-        if !Box::pin(file.0.begin_use()).await? {
-            return Err(FsError::NotFound("the file was removed".to_owned()));
-        }
-        self.note_used(node);
-        Ok(())
-    }
-
-    /// The same under a lease, where the file cannot have gone. The file stays young if that fails.
-    pub(super) async fn claim(self: &Rc<Self>, node: &Node<E>) -> Result<(), FsError> {
-        let claimed = match node.handle() {
-            Some(file) => match self.store_use(node, &file).await {
-                Ok(()) => file.0.claim().await,
-                refused => refused,
-            },
-            None => Ok(()),
-        };
-        self.are_uses_refused.update(|before| before || claimed.is_err());
-        self.note_used(node);
-        // It may have been closed meanwhile.
-        self.shared.end_uses_soon();
-        claimed
-    }
-
-    fn note_used(&self, node: &Node<E>) {
-        let is_enough = |file: File<Container<E>>| {
-            file.0.is_protected() && (file.0.is_use_stored() || !node.0.data.is_written.get())
-        };
-        if node.handle().is_some_and(is_enough) {
-            self.young.borrow_mut().remove(&node.object());
         }
     }
 
@@ -196,18 +140,13 @@ impl<E: Env> Inner<E> {
         Box::pin(sync).await
     }
 
-    /// The library's handle of an open file.
-    pub(super) fn handle_of(&self, node: &Node<E>) -> Result<File<Container<E>>, FsError> {
-        node.handle().ok_or_else(|| FsError::Invalid("the file is not open".to_owned()))
-    }
-
     /// The same, for a read by the library.
     pub(super) async fn handle_to_read(
         self: &Rc<Self>,
         node: &Node<E>,
     ) -> Result<File<Container<E>>, FsError> {
         self.store(node, Reach::Final).await;
-        self.begin_use(node).await?;
-        self.handle_of(node)
+        self.young.begin_use(node).await?;
+        node.open_handle()
     }
 }

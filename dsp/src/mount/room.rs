@@ -9,7 +9,7 @@
 use std::{rc::Rc, time::Duration};
 
 use daos_dsm::rpc::credits::room_for;
-use daos_dsr::{class::CELL_BYTES, client::TargetObjects};
+use daos_dsr::class::CELL_BYTES;
 use daos_xstream::{Env, Time, timeout};
 
 use super::{Inner, Node, credit::Phase, node::Contents, storing::Reach};
@@ -18,14 +18,6 @@ use super::{Inner, Node, credit::Phase, node::Contents, storing::Reach};
 const DIRTY_MAX: usize = 2048;
 /// A caller that waits for credit has nodes stored again after this time. They may have been in the middle of a store.
 const SCHEDULE_AGAIN: Duration = Duration::from_millis(20);
-/// The keys and attributes of a change of an entry and of its folder's times, and their records.
-const ENTRY_BYTES: u64 = 1024;
-const ENTRY_RECORDS: u64 = 16;
-/// A smaller first block counts as this.
-const FIRST_BLOCK_BYTES_MIN: u64 = 4096;
-/// What the removal of one shard may take: its punch, in a decision and in a promise.
-const SHARD_ROOM: u64 = 5 << 10;
-
 /// How a change is made under a write lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
@@ -50,33 +42,11 @@ impl<E: Env> Inner<E> {
         (self.cells_at_once() as u64 * 4 * CELL_BYTES).clamp(64 << 20, 512 << 20)
     }
 
-    /// The room of each dirty node: its entry is stored twice, with the mark and without.
-    pub(super) fn node_room(&self) -> u64 {
-        2 * room_for(self.shared.first_block().max(FIRST_BLOCK_BYTES_MIN) + ENTRY_BYTES, ENTRY_RECORDS)
-    }
-
-    /// The room for the unlink of a file of this size.
-    pub(super) fn room_to_unlink(&self, size: u64) -> u64 {
-        let shards = (size / CELL_BYTES + 1).min(self.shared.targets.placement().targets().len() as u64);
-        self.node_room() + shards * SHARD_ROOM
-    }
-
-    /// Notes room that a dirty node needs until its next whole store.
-    pub(super) fn add_room(&self, node: &Node<E>, room: u64) {
-        node.0.further_room.update(|further| further + room);
-        self.gathered_room.update(|all| all + room);
-    }
-
-    /// The room of a change that needs `further` room. It may make a node and its folder dirty.
-    fn room_of_change(&self, further: u64) -> u64 {
-        further + 2 * self.node_room()
-    }
-
     /// The room for all that is to be stored, with such a change.
     fn room_with(&self, further: u64) -> u64 {
-        self.gathered_room.get()
-            + self.dirty.borrow().len() as u64 * self.node_room()
-            + self.room_of_change(further)
+        self.unstored.gathered_room.get()
+            + self.unstored.dirty.borrow().len() as u64 * self.credit.node_room()
+            + self.credit.room_of_change(further)
     }
 
     /// Whether such a change may be gathered now, after [`reserve`](Self::reserve) has said so.
@@ -104,12 +74,13 @@ impl<E: Env> Inner<E> {
         }
         let (mut scheduled_at, mut has_asked): (Option<Time>, _) = (None, false);
         loop {
-            let is_full = self.gathered_bytes.get() >= self.gathered_bytes_max()
-                || self.dirty.borrow().len() >= DIRTY_MAX;
+            let is_full = self.unstored.gathered_bytes.get() >= self.gathered_bytes_max()
+                || self.unstored.dirty.borrow().len() >= DIRTY_MAX;
             if !has_asked {
                 has_asked = self.want_credit(self.room_with(further));
             }
-            let (now, is_large) = (self.now(), self.room_of_change(further) > self.credit.usable() / 2);
+            let (now, is_large) =
+                (self.now(), self.credit.room_of_change(further) > self.credit.usable() / 2);
             let mut until = None;
             match self.credit.phase() {
                 Phase::Asking | Phase::Draining => {}
@@ -131,18 +102,20 @@ impl<E: Env> Inner<E> {
                 }
             }
             match until {
-                None => self.stored.notified().await,
-                Some(until) => timeout(self.env.clock(), until, self.stored.notified()).await.unwrap_or(()),
+                None => self.unstored.stored.notified().await,
+                Some(until) => {
+                    timeout(self.env.clock(), until, self.unstored.stored.notified()).await.unwrap_or(())
+                }
             }
         }
     }
 
     /// Begins to store all dirty nodes.
     fn free_credit(self: &Rc<Self>) {
-        if (self.dirty.borrow().len() as u64 * self.node_room()) < self.credit.usable() / 2 {
+        if (self.unstored.dirty.borrow().len() as u64 * self.credit.node_room()) < self.credit.usable() / 2 {
             return self.schedule_older_than(Duration::ZERO);
         }
         // Files that are being written would keep their marks, and so their room.
-        self.dirty.borrow().values().for_each(|(node, _)| self.schedule(node, Reach::Tidy));
+        self.unstored.dirty.borrow().values().for_each(|(node, _)| self.schedule(node, Reach::Tidy));
     }
 }

@@ -15,7 +15,7 @@ impl<E: Env> Inner<E> {
     /// Notes that a node has something to store. With `is_gathered` its call returns before that.
     pub(super) fn note_dirty(self: &Rc<Self>, node: &Node<E>, is_gathered: bool) {
         node.0.has_gathered.update(|before| before || is_gathered);
-        self.dirty.borrow_mut().entry(node.object()).or_insert_with(|| (node.clone(), self.now()));
+        self.unstored.dirty.borrow_mut().entry(node.object()).or_insert_with(|| (node.clone(), self.now()));
         self.tend();
     }
 
@@ -26,7 +26,7 @@ impl<E: Env> Inner<E> {
         }
         let inner = self.clone();
         self.env.scheduler().spawn(Class::Background, "store what is gathered", async move {
-            while !inner.dirty.borrow().is_empty() || !inner.young.borrow().is_empty() {
+            while !inner.unstored.dirty.borrow().is_empty() || !inner.young.files.borrow().is_empty() {
                 inner.env.clock().sleep_until(inner.now() + TICK).await;
                 inner.schedule_older_than(AGE_MAX);
                 inner.use_old_files();
@@ -38,7 +38,7 @@ impl<E: Env> Inner<E> {
     /// Begins to store the nodes that have been dirty for so long.
     pub(super) fn schedule_older_than(self: &Rc<Self>, age: Duration) {
         let now = self.now();
-        for (node, since) in self.dirty.borrow_mut().values_mut() {
+        for (node, since) in self.unstored.dirty.borrow_mut().values_mut() {
             if now.since(*since) >= age && !node.0.is_scheduled.get() {
                 *since = now;
                 let is_written =
@@ -66,23 +66,23 @@ impl<E: Env> Inner<E> {
 
     /// So a mount that is cut off for longer than its leases last keeps the files that it has had open for a while.
     fn use_old_files(self: &Rc<Self>) {
-        self.are_uses_refused.update(|before| before && !self.young.borrow().is_empty());
+        self.young.are_uses_refused.update(|before| before && !self.young.files.borrow().is_empty());
         let now = self.now();
         for (node, since) in
-            self.young.borrow_mut().values_mut().filter(|(_, since)| now.since(*since) >= AGE_MAX)
+            self.young.files.borrow_mut().values_mut().filter(|(_, since)| now.since(*since) >= AGE_MAX)
         {
             *since = now;
-            self.claims.update(|claims| claims + 1);
+            self.young.claims.update(|claims| claims + 1);
             let (inner, node) = (self.clone(), node.clone());
             self.env.scheduler().spawn(Class::Background, "use a file", async move {
-                if inner.is_kept_by_lease(&node) || inner.is_dirty(&node) {
-                    drop(inner.claim(&node).await);
+                if inner.cache.is_kept_by_lease(&node) || inner.unstored.is_dirty(&node) {
+                    drop(inner.young.claim(&node).await);
                 } else {
-                    drop(inner.begin_use(&node).await);
+                    drop(inner.young.begin_use(&node).await);
                     // It may have been closed meanwhile.
-                    inner.shared.end_uses_soon();
+                    inner.shared.uses.end_uses_soon();
                 }
-                inner.claims.update(|claims| claims - 1);
+                inner.young.claims.update(|claims| claims - 1);
             });
         }
     }

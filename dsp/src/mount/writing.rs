@@ -3,8 +3,7 @@
 use std::{ops::Range, rc::Rc};
 
 use bytes::Bytes;
-use daos_dsr::class::CELL_BYTES;
-use daos_dsr::client::CellOrder;
+use daos_dsr::{class::CELL_BYTES, client::CellOrder};
 use daos_types::Epoch;
 use daos_xstream::{Env, IoBuffer, boxed, sync::Notify};
 
@@ -39,190 +38,173 @@ impl<E: Env> Mount<E> {
     /// Writes to an open file. Returns how many bytes from the start were written, and fails only if none was.
     #[boxed]
     pub async fn write(&self, node: &Node<E>, offset: u64, data: &[u8]) -> Result<usize, FsError> {
-        self.0.write(node, Some(offset), data.into()).await
+        write(&self.0, node, Some(offset), data.into()).await
     }
 
     /// The same without a copy of large data.
     #[boxed]
     pub async fn write_bytes(&self, node: &Node<E>, offset: u64, data: Bytes) -> Result<usize, FsError> {
-        self.0.write(node, Some(offset), (&data).into()).await
+        write(&self.0, node, Some(offset), (&data).into()).await
     }
 
     /// The same where the file ends. No two appends write to the same place, whoever makes them.
     #[boxed]
     pub async fn append(&self, node: &Node<E>, data: &[u8]) -> Result<usize, FsError> {
         let _one = node.0.data.appending.acquire().await;
-        self.0.write(node, None, data.into()).await
+        write(&self.0, node, None, data.into()).await
     }
 
     /// See [`File::punch`](crate::File::punch).
     #[boxed]
     pub async fn punch(&self, node: &Node<E>, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
         let _through = self.0.through(node).await?;
-        let punched = self.0.handle_of(node)?.punch(range, size_min).await;
+        let punched = node.open_handle()?.punch(range, size_min).await;
         node.0.data.estimate.take();
         punched
     }
 }
 
-impl<E: Env> Inner<E> {
-    async fn write(
-        self: &Rc<Self>,
-        node: &Node<E>,
-        offset: Option<u64>,
-        source: Source<'_>,
-    ) -> Result<usize, FsError> {
-        let data = source.bytes;
-        self.shared.check_writable()?;
-        node.check_stored(node.failures())?;
-        if data.is_empty() {
-            return Ok(0);
-        }
-        if let Some(offset) = offset.filter(|offset| *offset <= FILE_BYTES_MAX) {
-            self.estimate_write(node, offset..offset + data.len() as u64);
-        }
-        let room = room_to_write(data.len() as u64);
-        let (size, gathers) = loop {
-            let has_room = self.reserve(room).await;
-            let size = match self.make_exclusive(node).await? {
-                true => node.with_cached(|cached| cached.now.inode.size),
-                false => None,
-            };
-            let Some(size) = size else { return Box::pin(self.write_shared(node, offset, source)).await };
-            match self.way_of(node, has_room, room) {
-                Way::Gathered => break (size, true),
-                Way::Through => break (size, false),
-                Way::Later => drop(node.0.storing.acquire().await),
-            }
+async fn write<E: Env>(
+    inner: &Rc<Inner<E>>,
+    node: &Node<E>,
+    offset: Option<u64>,
+    source: Source<'_>,
+) -> Result<usize, FsError> {
+    let data = source.bytes;
+    inner.shared.check_writable()?;
+    node.check_stored(node.failures())?;
+    if data.is_empty() {
+        return Ok(0);
+    }
+    if let Some(offset) = offset.filter(|offset| *offset <= FILE_BYTES_MAX) {
+        inner.estimate_write(node, offset..offset + data.len() as u64);
+    }
+    let room = room_to_write(data.len() as u64);
+    let (size, gathers) = loop {
+        let has_room = inner.reserve(room).await;
+        let size = match inner.make_exclusive(node).await? {
+            true => node.with_cached(|cached| cached.now.inode.size),
+            false => None,
         };
-        let order = if offset.is_some() { CellOrder::Visible } else { CellOrder::Durable };
-        let offset = offset.unwrap_or(size);
-        if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
-            return Err(FsError::TooLarge(shown(&node.0.name.borrow().1)));
+        let Some(size) = size else { return Box::pin(write_shared(inner, node, offset, source)).await };
+        match inner.way_of(node, has_room, room) {
+            Way::Gathered => break (size, true),
+            Way::Through => break (size, false),
+            Way::Later => drop(node.0.storing.acquire().await),
         }
-        node.0.data.written_at.set(self.now());
-        self.note_writer(node);
-        node.with_cached(|cached| cached.ahead = Default::default());
-        self.note_dirty(node, gathers);
-        let head = self.shared.first_block().saturating_sub(offset).min(data.len() as u64) as usize;
-        if !gathers {
-            return Box::pin(self.write_at_once(node, offset, (&data[..head], source.after(head)), order))
-                .await;
-        }
-        self.write_first(node, offset, &data[..head]);
-        let mut gathered = node.0.data.gathered.borrow_mut();
-        let (before, room_before) = (gathered.weight(), gathered.room());
-        gathered.write(offset + head as u64, source.after(head));
-        self.gathered_bytes.update(|all| all + gathered.weight() - before);
-        self.gathered_room.update(|all| all + gathered.room() - room_before);
-        self.note_written(node, offset..offset + data.len() as u64);
-        if gathered.weight() >= 2 * CELL_BYTES {
-            self.schedule(node, Reach::Data);
-        }
-        Ok(data.len())
+    };
+    let order = if offset.is_some() { CellOrder::Visible } else { CellOrder::Durable };
+    let offset = offset.unwrap_or(size);
+    if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
+        return Err(FsError::TooLarge(shown(&node.0.name.borrow().1)));
     }
+    node.0.data.written_at.set(inner.now());
+    inner.note_writer(node);
+    node.with_cached(|cached| cached.ahead = Default::default());
+    inner.note_dirty(node, gathers);
+    let head = inner.shared.first_block().saturating_sub(offset).min(data.len() as u64) as usize;
+    if !gathers {
+        return Box::pin(write_at_once(inner, node, offset, (&data[..head], source.after(head)), order))
+            .await;
+    }
+    node.write_first(offset, &data[..head]);
+    let mut gathered = node.0.data.gathered.borrow_mut();
+    let (before, room_before) = (gathered.weight(), gathered.room());
+    gathered.write(offset + head as u64, source.after(head));
+    inner.unstored.gathered_bytes.update(|all| all + gathered.weight() - before);
+    inner.unstored.gathered_room.update(|all| all + gathered.room() - room_before);
+    note_written(inner, node, offset..offset + data.len() as u64);
+    if gathered.weight() >= 2 * CELL_BYTES {
+        inner.schedule(node, Reach::Data);
+    }
+    Ok(data.len())
+}
 
-    /// Changes the cached first block.
-    fn write_first(&self, node: &Node<E>, offset: u64, head: &[u8]) {
-        node.with_cached(|cached| {
-            if !head.is_empty() {
-                let (mut first, end) =
-                    (Vec::from(std::mem::take(&mut cached.now.first)), offset as usize + head.len());
-                first.resize(first.len().max(end), 0);
-                first[offset as usize..end].copy_from_slice(head);
-                cached.now.first = Bytes::from(first);
-            }
+/// Gives the cached inode the size, times and density that follow from a write.
+fn note_written<E: Env>(inner: &Inner<E>, node: &Node<E>, range: Range<u64>) {
+    let (now, first_block) = (inner.shared.now(), inner.shared.first_block());
+    node.with_cached(|Cached { now: contents, stored_bytes, .. }| {
+        let inode = &mut contents.inode;
+        let known = inner.shared.known_stored_bytes(inode);
+        inode.set_dense(known.is_some() && range.start <= inode.size.max(first_block));
+        inode.size = inode.size.max(range.end);
+        // Too much if the write has replaced data. The last close has it measured again.
+        *stored_bytes =
+            known.or(*stored_bytes).map(|before| rounded((before + range.end - range.start).min(inode.size)));
+        inode.modified = now;
+        inode.mark_changed(now);
+    });
+}
+
+/// Stores a write from front to back: `head` with the entry, and `tail` in the array.
+async fn write_at_once<E: Env>(
+    inner: &Rc<Inner<E>>,
+    node: &Node<E>,
+    offset: u64,
+    (head, tail): (&[u8], Source<'_>),
+    order: CellOrder,
+) -> Result<usize, FsError> {
+    let (data, failures, start) = (&node.0.data, node.failures(), offset + head.len() as u64);
+    let _waking = Waking(&inner.unstored.stored);
+    // The lease is not given back, and the mark stays, while it lasts. The cached inode has the size, and `fail` handles doubts.
+    let write = data.state.begin(Event::BeginWrite).or_else(Event::Wrote(0));
+    if !head.is_empty() {
+        node.write_first(offset, head);
+        note_written(inner, node, offset..start);
+    }
+    if tail.bytes.is_empty() {
+        inner.store(node, Reach::All).await;
+        return node.check_stored(failures).map(|()| head.len());
+    }
+    if !head.is_empty() || write.action == Action::AwaitMark || data.has_unstored(&(0..FILE_BYTES_MAX)) {
+        // If this mount dies, the times that are stored with the mark tell others that their pages are old.
+        let now = inner.shared.now();
+        node.with_cached(|Cached { now: contents, .. }| {
+            contents.inode.modified = now;
+            contents.inode.mark_changed(now);
         });
-    }
-
-    /// Gives the cached inode the size, times and density that follow from a write.
-    fn note_written(&self, node: &Node<E>, range: Range<u64>) {
-        let (now, first_block) = (self.shared.now(), self.shared.first_block());
-        node.with_cached(|Cached { now: contents, stored_bytes, .. }| {
-            let inode = &mut contents.inode;
-            let known = self.shared.known_stored_bytes(inode);
-            inode.set_dense(known.is_some() && range.start <= inode.size.max(first_block));
-            inode.size = inode.size.max(range.end);
-            // Too much if the write has replaced data. The last close has it measured again.
-            *stored_bytes = known
-                .or(*stored_bytes)
-                .map(|before| rounded((before + range.end - range.start).min(inode.size)));
-            inode.modified = now;
-            inode.mark_changed(now);
-        });
-    }
-
-    /// Stores a write from front to back: `head` with the entry, and `tail` in the array.
-    async fn write_at_once(
-        self: &Rc<Self>,
-        node: &Node<E>,
-        offset: u64,
-        (head, tail): (&[u8], Source<'_>),
-        order: CellOrder,
-    ) -> Result<usize, FsError> {
-        let (data, failures, start) = (&node.0.data, node.failures(), offset + head.len() as u64);
-        let _waking = Waking(&self.stored);
-        // The lease is not given back, and the mark stays, while it lasts. The cached inode has the size, and `fail` handles doubts.
-        let write = data.state.begin(Event::BeginWrite).or_else(Event::Wrote(0));
-        if !head.is_empty() {
-            self.write_first(node, offset, head);
-            self.note_written(node, offset..start);
-        }
-        if tail.bytes.is_empty() {
-            self.store(node, Reach::All).await;
-            return node.check_stored(failures).map(|()| head.len());
-        }
-        if !head.is_empty() || write.action == Action::AwaitMark || data.has_unstored(&(0..FILE_BYTES_MAX)) {
-            // If this mount dies, the times that are stored with the mark tell others that their pages are old.
-            let now = self.shared.now();
-            node.with_cached(|Cached { now: contents, .. }| {
-                contents.inode.modified = now;
-                contents.inode.mark_changed(now);
-            });
-            self.store(node, Reach::Mark).await;
-            node.check_stored(failures)?;
-        }
-        debug_assert!(data.state.holds_mark(), "a write to the array of an unmarked file");
-        let file = self.handle_of(node)?;
-        let (_, written, result) =
-            file.0.array.write_ordered(Epoch::MAX, start, tail.to_buffer(), order).await;
-        if written > 0 {
-            self.note_written(node, start..start + written as u64);
-        }
-        match result {
-            Err(error) if !error.nothing_changed() => {
-                // Only the array knows how far the file reaches now.
-                let error = FsError::from(error);
-                self.fail(node, error.clone());
-                Err(error)
-            }
-            Err(error) if head.len() + written == 0 => Err(error.into()),
-            _ => Ok(head.len() + written),
-        }
-    }
-
-    async fn write_shared(
-        self: &Rc<Self>,
-        node: &Node<E>,
-        offset: Option<u64>,
-        data: Source<'_>,
-    ) -> Result<usize, FsError> {
-        let failures = node.failures();
-        let _through = self.through(node).await?;
+        inner.store(node, Reach::Mark).await;
         node.check_stored(failures)?;
-        let file = self.handle_of(node)?;
-        if let Some(offset) = offset {
-            return file.write_some(offset, data.to_buffer()).await.1;
-        }
-        let mut written = 0;
-        while written < data.bytes.len() {
-            match file.append(IoBuffer::copy_of(&data.bytes[written..])).await.1 {
-                Ok(range) => written += (range.end - range.start) as usize,
-                // What is in the file already must not be written again.
-                Err(_) if written > 0 => break,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(written)
     }
+    debug_assert!(data.state.holds_mark(), "a write to the array of an unmarked file");
+    let file = node.open_handle()?;
+    let (_, written, result) = file.0.array.write_ordered(Epoch::MAX, start, tail.to_buffer(), order).await;
+    if written > 0 {
+        note_written(inner, node, start..start + written as u64);
+    }
+    match result {
+        Err(error) if !error.nothing_changed() => {
+            // Only the array knows how far the file reaches now.
+            let error = FsError::from(error);
+            inner.fail(node, error.clone());
+            Err(error)
+        }
+        Err(error) if head.len() + written == 0 => Err(error.into()),
+        _ => Ok(head.len() + written),
+    }
+}
+
+async fn write_shared<E: Env>(
+    inner: &Rc<Inner<E>>,
+    node: &Node<E>,
+    offset: Option<u64>,
+    data: Source<'_>,
+) -> Result<usize, FsError> {
+    let failures = node.failures();
+    let _through = inner.through(node).await?;
+    node.check_stored(failures)?;
+    let file = node.open_handle()?;
+    if let Some(offset) = offset {
+        return file.write_some(offset, data.to_buffer()).await.1;
+    }
+    let mut written = 0;
+    while written < data.bytes.len() {
+        match file.append(IoBuffer::copy_of(&data.bytes[written..])).await.1 {
+            Ok(range) => written += (range.end - range.start) as usize,
+            // What is in the file already must not be written again.
+            Err(_) if written > 0 => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(written)
 }

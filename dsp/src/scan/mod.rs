@@ -47,6 +47,7 @@ use crate::{
         Place,
         entry::pointer_of,
         path::{Last, check_name, walk},
+        stat,
     },
     error::shown,
     format::{
@@ -156,7 +157,7 @@ impl<E: Env> Fs<Container<E>> {
     /// Begins a scan of all that is below a folder. Any other path gives itself alone. Mounts store their gathered changes first.
     #[boxed]
     pub async fn scan(&self, path: &[u8], options: ScanOptions) -> Result<Scan<E>, FsError> {
-        let fs = self.state_to_scan().await?;
+        let fs = state_to_scan(self).await?;
         let walked = walk(fs.root(), path, Last::Keep).await?;
         let end = path.iter().rposition(|byte| *byte != b'/').map_or(0, |last| last + 1);
         let path = [&b"/"[..usize::from(path[0] != b'/')], &path[..end]].concat();
@@ -181,21 +182,6 @@ impl<E: Env> Fs<Container<E>> {
             }
         }
         Ok(scan)
-    }
-
-    /// The requests of a scan recall no leases, and are not held to the snapshot that a copy shows.
-    async fn state_to_scan(&self) -> Result<Self, FsError> {
-        let (targets, handle) = (&self.0.targets, self.0.targets.handle());
-        targets.refresh_map().await?;
-        if self.0.options.read_at.is_none() {
-            if let Some(shown) = handle.shown().await.map_err(DsrError::from)? {
-                return self.at(shown).await;
-            }
-            if self.is_timed() {
-                handle.settle(Epoch::MAX, true).await.map_err(DsrError::from)?;
-            }
-        }
-        Ok(self.clone())
     }
 }
 
@@ -264,9 +250,9 @@ impl<E: Env> Scan<E> {
 
     async fn enter_parts(&mut self, folder: &Rc<Folder>) -> Result<(), FsError> {
         // What the client remembers may be from before a rollback.
-        self.fs.0.check_parts(folder.object, None);
+        self.fs.0.parts.check(folder.object, None);
         let own = self.fs.0.place_at(&(folder.object, Vec::new()))?.document;
-        for part in self.fs.0.parts_of(&own).await?.iter().flat_map(|parts| parts.documents()) {
+        for part in self.fs.0.parts.of(&own).await?.iter().flat_map(|parts| parts.documents()) {
             self.enter(part.id(), folder).await?;
         }
         Ok(())
@@ -358,7 +344,7 @@ impl<E: Env> Scan<E> {
         };
         let inexact = candidates.iter_mut().filter(|(found, _)| is_inexact(&found.inode));
         in_batches(inexact, async |(found, _)| {
-            found.inode = root.completed(found.inode.clone()).await?;
+            found.inode = stat::completed(&root, found.inode.clone()).await?;
             Ok(())
         })
         .await?;
@@ -389,4 +375,19 @@ async fn in_batches<T>(
         join_all(batch).await.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(())
+}
+
+/// The requests of a scan recall no leases, and are not held to the snapshot that a copy shows.
+async fn state_to_scan<E: Env>(fs: &Fs<Container<E>>) -> Result<Fs<Container<E>>, FsError> {
+    let (targets, handle) = (&fs.0.targets, fs.0.targets.handle());
+    targets.refresh_map().await?;
+    if fs.0.options.read_at.is_none() {
+        if let Some(shown) = handle.shown().await.map_err(DsrError::from)? {
+            return fs.at(shown).await;
+        }
+        if fs.is_timed() {
+            handle.settle(Epoch::MAX, true).await.map_err(DsrError::from)?;
+        }
+    }
+    Ok(fs.clone())
 }

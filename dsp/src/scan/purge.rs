@@ -26,7 +26,7 @@ use daos_xstream::{Defect, Env, boxed, join_all};
 use super::Found;
 use crate::{
     Directory, FileType, Fs, FsError, Inode, Kind, Timestamp,
-    directory::entry::Read,
+    directory::{entry::Read, stat},
     format::{
         folder::{NameChange, Touch, subfolder},
         inode::{InodeInternals, akeys_without_data, records_of},
@@ -166,7 +166,7 @@ impl<E: Env> Purge<E> {
         match error {
             // If this client has just closed the file, its target may not know yet.
             _ if is_in_use(&error) => {
-                Ok((!self.fs.0.end_use(entry.inode.object).await).then_some(Purged::InUse))
+                Ok((!self.fs.0.uses.end_use(entry.inode.object).await).then_some(Purged::InUse))
             }
             _ if is_not_empty(&error) => Ok(Some(Purged::NotEmpty)),
             _ if is_outdated(&error) => Ok(None),
@@ -246,7 +246,7 @@ impl<E: Env> Purge<E> {
             Some((seen, now)) if *seen == found.inode => now,
             _ => &found.inode,
         };
-        let now = folder.completed(entry.inode.clone()).await?;
+        let now = stat::completed(folder, entry.inode.clone()).await?;
         if now != *expected && !shared.targets.has_defect(BLIND_PURGE) {
             return Ok(Err(Purged::Changed));
         }
@@ -266,7 +266,7 @@ impl<E: Env> Purge<E> {
     /// so its age begins now.
     async fn end_abandoned_write(&self, entry: &Read<Container<E>>, mut inode: Inode) -> Result<(), FsError> {
         let (shared, arena) = (&self.fs.0, Bump::new());
-        let alone = shared.check_alone(inode.object, shared.user_or_new(0)).await?;
+        let alone = shared.uses.check_alone(inode.object, shared.uses.user_or_new(0)).await?;
         inode.size =
             entry.inode.size.max(Array::open(&shared.targets, inode.object)?.size(Epoch::MAX).await?);
         inode.set_times(None, Some(Timestamp::from_nanoseconds(shared.now())))?;

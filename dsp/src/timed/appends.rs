@@ -33,9 +33,10 @@ impl<T: Store> OpenFile<T> {
         let data = &data[..data.len().min(CALL_BYTES_MAX)];
         let is_long = data.len() > APPEND_BYTES_MAX;
         let (_write, number) = match is_long {
-            true => {
-                (Some(self.begin_array_write().await?.or_else(Event::Wrote(0))), self.shared.user_or_new(0))
-            }
+            true => (
+                Some(self.begin_array_write().await?.or_else(Event::Wrote(0))),
+                self.shared.uses.user_or_new(0),
+            ),
             false => (None, 0),
         };
         let mut written: Option<Range<u64>> = None;

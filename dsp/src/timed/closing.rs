@@ -10,8 +10,8 @@
 use std::rc::Rc;
 
 use daos_dsm::rpc::object::flags;
-use daos_dsr::client::{Change, Condition, Step};
-use daos_types::{Epoch, ObjectId};
+use daos_dsr::client::Step;
+use daos_types::Epoch;
 use daos_xstream::Defect;
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
         OpenFile,
         state::{Action, Event, Phase, Proof},
     },
-    fs::{Shared, Store},
+    fs::Store,
     timed::{
         entry_change::EntryChange, in_use::is_in_use, is_outdated, sizes::Reached, timed_file::has_held,
         uses::UseState,
@@ -47,25 +47,6 @@ pub(crate) enum Times {
 
 fn is_used(outcome: &Result<(), FsError>) -> bool {
     matches!(outcome, Err(FsError::Storage(error)) if is_in_use(error))
-}
-
-impl<T: Store> Shared<T> {
-    fn step_to_be_alone(&self, file: ObjectId, user: u64) -> Result<Step<'static>, FsError> {
-        self.step_for_users(file, vec![Condition::Unused(user)], Change::Nothing)
-    }
-
-    /// The number of a use; for 0, a new one that keeps two callers without a use apart.
-    pub(crate) fn user_or_new(&self, user: u64) -> u64 {
-        if user == 0 { self.uses.next_number(self.options.random) } else { user }
-    }
-
-    /// Fails if a file has any use but that of `user`, or if somebody else is storing its size. Its home notices new uses from now on.
-    /// Returns a step that is refused after such a use, if it has the flag [`UNREAD`](flags::UNREAD).
-    pub(crate) async fn check_alone(&self, file: ObjectId, user: u64) -> Result<Step<'static>, FsError> {
-        let step = self.step_to_be_alone(file, user)?;
-        self.targets.transact_sole(std::slice::from_ref(&step), &[flags::ARMS]).await?;
-        Ok(step)
-    }
 }
 
 impl<T: Store> OpenFile<T> {
@@ -98,7 +79,7 @@ impl<T: Store> OpenFile<T> {
             },
         };
         let ends = matches!(action, Action::StoreSize(_) | Action::AskShards);
-        if is_stored || self.store_size_timed(times, ends, self.user()).await? {
+        if is_stored || self.store_size_timed(times, ends, self.tracker.user()).await? {
             closing.into_iter().for_each(|closing| closing.end(Event::Closed));
         }
         Ok(())
@@ -131,9 +112,14 @@ impl<T: Store> OpenFile<T> {
     /// Stores the size and clears the mark with one request. False: somebody else has read the entry, or uses the file.
     async fn close_as_sole_writer(&self, proof: Proof, times: Times, leaves: bool) -> Result<bool, FsError> {
         let Some((entry, size)) = self.entry_under(proof) else { return Ok(false) };
-        let unused = self.shared.step_to_be_alone(self.object(), self.user())?;
+        let unused = self.shared.uses.step_to_be_alone(self.object(), self.tracker.user())?;
         let is_at_home = entry.at.address()?.ordinal == unused.at.ordinal;
-        let ending = self.in_use.borrow().clone().filter(|_| leaves && is_at_home && self.is_protected());
+        let ending = self
+            .tracker
+            .in_use
+            .borrow()
+            .clone()
+            .filter(|_| leaves && is_at_home && self.tracker.is_protected());
         // An open of the file from here on begins its own use.
         ending.iter().for_each(|in_use| in_use.state.set(UseState::Ending));
         let sole = [flags::UNREAD, if ending.is_some() { flags::ENDS_USE } else { 0 }];
@@ -154,7 +140,7 @@ impl<T: Store> OpenFile<T> {
         user: u64,
     ) -> Result<bool, FsError> {
         let changed = times == Times::Own;
-        let (user, mut refusals, mut first_seen) = (self.shared.user_or_new(user), 0, None);
+        let (user, mut refusals, mut first_seen) = (self.shared.uses.user_or_new(user), 0, None);
         while changed || ends {
             let entry = self.entry().await?;
             let inode = &entry.inode;
@@ -167,7 +153,7 @@ impl<T: Store> OpenFile<T> {
             }
             ends &= inode.is_being_written() && !self.targets().has_defect(KEPT_MARK);
             let alone = match ends && refusals < REFUSALS_MAX {
-                true => match self.shared.check_alone(self.object(), user).await {
+                true => match self.shared.uses.check_alone(self.object(), user).await {
                     Err(FsError::Storage(error)) if is_in_use(&error) => None,
                     Err(FsError::Storage(error)) if is_outdated(&error) => continue,
                     alone => Some(alone?),

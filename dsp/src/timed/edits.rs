@@ -14,7 +14,7 @@ use crate::{
     APPEND_BYTES_MAX, Changes, Directory, ExtendedAttributes, File, FileType, Fs, FsError, Inode, Kind,
     NewEntry, Presence, Timestamp,
     attributes::xattrs,
-    directory::{Place, entry::Read, making::beside, path::check_name},
+    directory::{Place, entry::Read, making, making::beside, path::check_name},
     error::shown,
     file::FILE_BYTES_MAX,
     format::{
@@ -24,7 +24,8 @@ use crate::{
     },
     fs::{Shared, Store},
     timed::{
-        has_status, in_use::is_in_use, is_not_empty, is_outdated, reserve::is_full, transaction::Transaction,
+        cuts, has_status, in_use::is_in_use, is_not_empty, is_outdated, names, reserve::is_full, spread,
+        transaction::Transaction,
     },
     transactional::TimedOnly,
 };
@@ -167,7 +168,7 @@ impl<T: Store> File<T> {
     /// Ends the writing of a file from [`Directory::create_unnamed`], for [`Edit::Publish`]. The file must stay open until then.
     #[boxed]
     pub async fn finish(&self) -> Result<Seen<T>, FsError> {
-        let place = self.0.place()?;
+        let place = self.0.tracker.place()?;
         // It has not been linked.
         let is_there =
             |entry: &Read<T>| (entry.at.document.id(), &entry.at.dkey) == (place.document.id(), &place.dkey);
@@ -217,7 +218,7 @@ impl<T: Store> Attempt<'_, T> {
     async fn clear_target(&mut self, edit: &Edit<'_, T>, is_moved_away: bool) -> Result<Place<T>, FsError> {
         let seen = edit.target();
         let Some(entry) = &seen.entry else {
-            let at = seen.directory.place_to_add(&seen.name).await?;
+            let at = names::place_to_add(&seen.directory, &seen.name).await?;
             if matches!(edit, Edit::Keep(_) | Edit::Remove(_)) {
                 // A folder that has spread could have the name elsewhere.
                 let conditions = [alive(), vec![Condition::Free(PARTS)]].concat();
@@ -289,7 +290,7 @@ impl<T: Store> Attempt<'_, T> {
                         shown(&to.name)
                     )));
                 }
-                let mut inode = to.directory.new_inode_with(&to.name, new, reserved).await?;
+                let mut inode = making::new_inode_with(&to.directory, &to.name, new, reserved).await?;
                 inode.size = new.size_min.max(data.len() as u64);
                 inode.set_dense(new.size_min <= data.len() as u64);
                 let (first, rest) = data.split_at(data.len().min(shared.first_block() as usize));
@@ -320,7 +321,7 @@ impl<T: Store> Attempt<'_, T> {
                 };
                 if reached > size {
                     let beyond = size.max(shared.first_block())..ARRAY_BYTES_MAX;
-                    let steps = shared.steps_to_cut_at_once((&array, &from.name), beyond).await?;
+                    let steps = cuts::steps_to_cut_at_once((&array, &from.name), beyond).await?;
                     steps.iter().for_each(|step| self.transaction.add(step));
                 }
                 // The new note takes the place of the one that has an orphan removed.
@@ -465,16 +466,16 @@ impl<T: Store> Fs<T> {
             }
             for (edit, (inode, _)) in edits.iter().zip(&filled) {
                 if let Some(inode) = inode.as_ref().filter(|_| edit.target().entry.is_none()) {
-                    edit.target().directory.spread_if_due(inode.object).await;
+                    spread::spread_if_due(&edit.target().directory, inode.object).await;
                 }
             }
             return Ok(true);
         }
         // A directory may have spread, or a rollback has taken its parts.
         for free in edits.iter().map(Edit::target).filter(|seen| seen.entry.is_none()) {
-            match shared.known_parts(free.directory.object()) {
-                None => drop(shared.parts_of(&free.directory.document).await?),
-                Some(_) => drop(free.directory.check_there().await),
+            match shared.parts.known(free.directory.object()) {
+                None => drop(shared.parts.of(&free.directory.document).await?),
+                Some(_) => drop(names::check_there(&free.directory).await),
             }
         }
         Ok(false)

@@ -221,61 +221,57 @@ impl<T: Store> File<T> {
     async fn change_locks(&self, call: LockCall, lock: FileLock) -> Result<Option<FileLock>, FsError> {
         let shared = &self.0.shared;
         let own = Held { handle: shared.targets.public_number(), kind: LockKind::Range, lock };
-        shared.change_locks(self.object(), call, own).await
+        change_locks(shared, self.object(), call, own).await
     }
 }
 
-impl<T: Store> Shared<T> {
-    /// Where the locks of a file are stored.
-    pub(crate) fn place_of_locks(&self, file: ObjectId) -> Result<Place<T>, FsError> {
-        self.require(TimedOnly::FileLocks)?;
-        let document =
-            Document::open(&self.targets, layout::locks_object(self.superblock.options.file_class))?;
-        Ok(Place { document: Rc::new(document), dkey: file.to_bytes().to_vec() })
-    }
+/// Where the locks of a file are stored.
+pub(crate) fn place_of_locks<T: Store>(shared: &Shared<T>, file: ObjectId) -> Result<Place<T>, FsError> {
+    shared.require(TimedOnly::FileLocks)?;
+    let document =
+        Document::open(&shared.targets, layout::locks_object(shared.superblock.options.file_class))?;
+    Ok(Place { document: Rc::new(document), dkey: file.to_bytes().to_vec() })
+}
 
-    pub(crate) async fn read_locks(&self, at: &Place<T>) -> Result<Vec<Held>, FsError> {
-        let record = at.document.fetch(Epoch::MAX, &at.dkey, &[LOCKS]).await?.pop().and_then(Fetched::value);
-        let stored = <[Stored]>::ref_from_bytes(record.as_deref().unwrap_or_default());
-        let stored = stored.map_err(|_| FsError::Corrupt("the locks of a file make no sense".to_owned()))?;
-        Ok(stored.iter().map(Held::of).collect())
-    }
+pub(crate) async fn read_locks<T: Store>(at: &Place<T>) -> Result<Vec<Held>, FsError> {
+    let record = at.document.fetch(Epoch::MAX, &at.dkey, &[LOCKS]).await?.pop().and_then(Fetched::value);
+    let stored = <[Stored]>::ref_from_bytes(record.as_deref().unwrap_or_default());
+    let stored = stored.map_err(|_| FsError::Corrupt("the locks of a file make no sense".to_owned()))?;
+    Ok(stored.iter().map(Held::of).collect())
+}
 
-    /// Carries out a call on the stored locks of a file. Returns the lock that is in the way.
-    pub(crate) async fn change_locks(
-        &self,
-        file: ObjectId,
-        call: LockCall,
-        own: Held,
-    ) -> Result<Option<FileLock>, FsError> {
-        let (at, mut closed) = (self.place_of_locks(file)?, Vec::new());
-        loop {
-            let stored = self.read_locks(&at).await?;
-            let locks: Vec<Held> =
-                stored.iter().filter(|held| !closed.contains(&held.handle)).copied().collect();
-            let after = match call.apply(&locks, own)? {
-                Outcome::Granted(after) if call == LockCall::Test || after == stored => return Ok(None),
-                Outcome::Granted(after) => encode(&after),
-                Outcome::Refused(other) if other.handle == own.handle => return Ok(Some(other.lock)),
-                Outcome::Refused(other) => {
-                    let gone = self.targets.closed(&[other.handle]).await?;
-                    if gone.is_empty() {
-                        return Ok(Some(other.lock));
-                    }
-                    closed.extend(gone);
-                    continue;
+/// Carries out a call on the stored locks of a file. Returns the lock that is in the way.
+pub(crate) async fn change_locks<T: Store>(
+    shared: &Shared<T>,
+    file: ObjectId,
+    call: LockCall,
+    own: Held,
+) -> Result<Option<FileLock>, FsError> {
+    let (at, mut closed) = (place_of_locks(shared, file)?, Vec::new());
+    loop {
+        let stored = read_locks(&at).await?;
+        let locks: Vec<Held> = stored.iter().filter(|held| !closed.contains(&held.handle)).copied().collect();
+        let after = match call.apply(&locks, own)? {
+            Outcome::Granted(after) if call == LockCall::Test || after == stored => return Ok(None),
+            Outcome::Granted(after) => encode(&after),
+            Outcome::Refused(other) if other.handle == own.handle => return Ok(Some(other.lock)),
+            Outcome::Refused(other) => {
+                let gone = shared.targets.closed(&[other.handle]).await?;
+                if gone.is_empty() {
+                    return Ok(Some(other.lock));
                 }
-            };
-            let (before, records) = (encode(&stored), [(LOCKS, &after[..])]);
-            let same =
-                if before.is_empty() { Condition::Free(LOCKS) } else { Condition::Holds(LOCKS, &before) };
-            let change = match after.is_empty() {
-                true => Change::Remove(Punch::Dkey(&at.dkey)),
-                false => Change::Set(&records),
-            };
-            if at.document.change_if(&at.dkey, &[same], change).await? {
-                return Ok(None);
+                closed.extend(gone);
+                continue;
             }
+        };
+        let (before, records) = (encode(&stored), [(LOCKS, &after[..])]);
+        let same = if before.is_empty() { Condition::Free(LOCKS) } else { Condition::Holds(LOCKS, &before) };
+        let change = match after.is_empty() {
+            true => Change::Remove(Punch::Dkey(&at.dkey)),
+            false => Change::Set(&records),
+        };
+        if at.document.change_if(&at.dkey, &[same], change).await? {
+            return Ok(None);
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::{
         layout::akey,
     },
     fs::{Shared, Store},
+    namespace::in_namespace,
     timed::transaction::Transaction,
 };
 
@@ -53,8 +54,7 @@ impl<T: Store> Shared<T> {
         NameChange { is_new, leaves, comes }: NameChange,
     ) -> Result<(), FsError> {
         let (times, comes) = (touch.record(), comes.map(index_key));
-        let added = (is_new && self.is_wide(&at.document))
-            .then(|| self.uses.next_number(self.options.random).to_le_bytes());
+        let added = (is_new && self.is_wide(&at.document)).then(|| self.uses.next_number().to_le_bytes());
         let mut records: Vec<Record<'_>> = Vec::new();
         records.extend(added.as_ref().map(|number| (ADDED, &number[..])));
         records.extend(self.options.directory_times.then_some((akey::MTIME, &times[..])));
@@ -84,7 +84,7 @@ impl<T: Store> Shared<T> {
         if self.is_wide(&own) {
             return self.end_wide_folder(transaction, &own).await;
         }
-        let parts = self.parts_of(&own).await?;
+        let parts = self.parts.of(&own).await?;
         if parts.is_none() {
             transaction.add(&own.step(OWN_DKEY, vec![Condition::Free(PARTS)], Change::Nothing)?);
         }
@@ -123,9 +123,9 @@ impl<T: Store> Shared<T> {
     /// The times of a folder. Of its parts, the one that was touched last counts.
     pub(crate) async fn own_times(&self, folder: ObjectId) -> Result<OwnTimes, FsError> {
         let (mut times, parts) = self.times_in(&Document::open(&self.targets, folder)?).await?;
-        self.check_parts(folder, parts.as_deref());
+        self.parts.check(folder, parts.as_deref());
         let Some(parts) = parts else { return Ok(times) };
-        let parts = self.learn_parts(folder, &parts)?;
+        let parts = self.parts.learn(folder, &parts)?;
         for found in join_all(parts.documents().iter().map(|part| self.times_in(part))).await {
             let (part, _) = found?;
             times.modified = times.modified.into_iter().chain(part.modified).max_by_key(|(_, set)| *set);
@@ -152,7 +152,7 @@ impl<T: Store> Shared<T> {
     }
 
     /// Subfolders in the index of one document; `None` without an index. It stops beyond [`SUBFOLDERS_MAX`].
-    async fn count_indexed(&self, document: &Document<T>) -> Result<Option<usize>, FsError> {
+    pub(super) async fn count_indexed(&self, document: &Document<T>) -> Result<Option<usize>, FsError> {
         let (mut count, mut is_indexed, mut anchor) = (0, false, Some(Anchor::default()));
         while let Some(from) = anchor.filter(|_| count <= SUBFOLDERS_MAX) {
             let page = document.list_akeys(self.read_epoch(), OWN_DKEY, &from, 1024).await?;
@@ -169,30 +169,30 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn links(&self) -> Result<u32, FsError> {
         let shared = &self.shared;
-        let own = if shared.is_timed() { shared.count_indexed(&self.document).await? } else { None };
-        let Some(mut count) = own else { return self.links_by_listing().await };
-        if let Some(parts) = shared.parts_of(&self.document).await? {
+        let own = in_namespace!(shared, count_indexed(self).await)?;
+        let Some(mut count) = own else { return links_by_listing(self).await };
+        if let Some(parts) = shared.parts.of(&self.document).await? {
             for counted in join_all(parts.documents().iter().map(|part| shared.count_indexed(part))).await {
                 count += counted?.unwrap_or(0);
             }
         }
         Ok(if count > SUBFOLDERS_MAX { 1 } else { 2 + count as u32 })
     }
+}
 
-    async fn links_by_listing(&self) -> Result<u32, FsError> {
-        let (mut names, mut anchor) = (Vec::new(), Some(Anchor::default()));
-        while let Some(from) = anchor {
-            let page = self.list(&from, UNINDEXED_MAX).await?;
-            names.extend(page.items);
-            if names.len() > UNINDEXED_MAX as usize {
-                return Ok(1);
-            }
-            anchor = page.next;
+async fn links_by_listing<T: Store>(directory: &Directory<T>) -> Result<u32, FsError> {
+    let (mut names, mut anchor) = (Vec::new(), Some(Anchor::default()));
+    while let Some(from) = anchor {
+        let page = directory.list(&from, UNINDEXED_MAX).await?;
+        names.extend(page.items);
+        if names.len() > UNINDEXED_MAX as usize {
+            return Ok(1);
         }
-        let mut links = 2;
-        for inode in join_all(names.iter().map(|name| self.inode(self.read_epoch(), name))).await {
-            links += u32::from(inode?.as_ref().and_then(subfolder).is_some());
-        }
-        Ok(links)
+        anchor = page.next;
     }
+    let mut links = 2;
+    for inode in join_all(names.iter().map(|name| directory.inode(directory.read_epoch(), name))).await {
+        links += u32::from(inode?.as_ref().and_then(subfolder).is_some());
+    }
+    Ok(links)
 }

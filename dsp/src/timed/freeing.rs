@@ -32,7 +32,7 @@ impl<T: Store> Shared<T> {
     ) -> Result<(), FsError> {
         let (inode, has_array) = (&entry.inode, entry.has_array(self));
         let array = Array::open(&self.targets, inode.object)?;
-        let unused = self.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?;
+        let unused = self.uses.step_for_users(inode.object, vec![Condition::Unused(0)], Change::Nothing)?;
         transaction.add(&unused);
         if !has_array && array.is_never_widened() {
             return Ok(());
@@ -42,7 +42,7 @@ impl<T: Store> Shared<T> {
             // Asking for a width would cost each small file a request.
             if has_array || inode.was_wide() {
                 let removal = [walk.step()];
-                transaction.add(&self.step_for_users(
+                transaction.add(&self.uses.step_for_users(
                     inode.object,
                     Vec::new(),
                     Change::Note(&[], &removal),
@@ -58,7 +58,11 @@ impl<T: Store> Shared<T> {
             steps.iter().for_each(|step| transaction.add(step));
         } else {
             // Its home frees the data afterwards, so the other vpools take no part in the transaction.
-            transaction.add(&self.step_for_users(inode.object, Vec::new(), Change::Note(&[], &steps))?);
+            transaction.add(&self.uses.step_for_users(
+                inode.object,
+                Vec::new(),
+                Change::Note(&[], &steps),
+            )?);
         }
         Ok(())
     }
@@ -77,7 +81,7 @@ impl<T: Store> Shared<T> {
             None => array.steps_to_remove_later()?,
         };
         removal.push(entry);
-        transaction.add(&self.step_for_users(file, Vec::new(), Change::Note(told, &removal))?);
+        transaction.add(&self.uses.step_for_users(file, Vec::new(), Change::Note(told, &removal))?);
         Ok(())
     }
 }

@@ -27,7 +27,7 @@ use crate::{
         layout::akey,
     },
     fs::{Shared, Store},
-    timed::{attempts::Attempts, in_use::is_in_use, is_outdated, transaction::Transaction},
+    timed::{attempts::Attempts, in_use::is_in_use, is_outdated, names, transaction::Transaction},
     transactional::TimedOnly,
 };
 
@@ -75,73 +75,11 @@ impl<T: Store> Shared<T> {
 }
 
 impl<T: Store> Directory<T> {
-    /// Gives the inode that `from` leads to the name `name` in this directory.
-    pub(crate) async fn link_place(
-        &self,
-        name: &[u8],
-        from: &Place<T>,
-        object: Option<ObjectId>,
-    ) -> Result<(), FsError> {
-        let (shared, form, mut in_use) = (&self.shared, self.shared.form(), false);
-        check_name(name)?;
-        check_timed(shared)?;
-        shared.use_features().await?;
-        let mut attempts = Attempts::default();
-        loop {
-            let entry = shared.read_existing(from, object, Epoch::MAX, &ALL).await?;
-            let (inode, arena) = (&entry.inode, Bump::new());
-            if inode.file_type == FileType::Directory {
-                return Err(FsError::NotPermitted(format!(
-                    "{}: a directory has one name only",
-                    shown(&from.dkey)
-                )));
-            }
-            if inode.links() >= LINKS_MAX {
-                return Err(FsError::TooManyLinks(shown(&from.dkey)));
-            }
-            let at = self.place_to_add(name).await?;
-            let mut transaction = Transaction::new(&arena);
-            let change = NameChange { is_new: true, ..NameChange::default() };
-            shared.touch(&mut transaction, &at, Touch::at(shared.now()), change)?;
-            let mut inode_at = shared.linked_place(inode.object);
-            if shared.is_orphan(&entry.at) {
-                // The new note takes the place of the one that has the file removed.
-                shared.move_inode(&mut transaction, &entry, (&at, 0), true)?;
-                inode_at = at;
-            } else {
-                if inode.is_in_table() {
-                    shared.count_links(&mut transaction, &entry, inode.links() + 1)?;
-                } else {
-                    shared.move_inode(&mut transaction, &entry, (&inode_at, 2), in_use)?;
-                    with_pointer(form, inode.object, |records| {
-                        transaction.at(&entry.at, Vec::new(), Change::Set(records))
-                    })?;
-                }
-                with_pointer(form, inode.object, |records| {
-                    transaction.at(&at, vec![form.absent()], Change::Set(records))
-                })?;
-            }
-            match transaction.commit(&shared.targets).await {
-                Ok(()) => {
-                    shared.note_moved(&entry, &inode_at);
-                    return Ok(());
-                }
-                Err(error) if is_in_use(&error) => in_use = !shared.end_use(inode.object).await,
-                Err(error) if is_outdated(&error) => {
-                    self.check_free(name).await?;
-                    shared.check_not_leaving(&entry, &error).await?;
-                    attempts.note_refusal(name, &transaction, &error)?;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
     /// Gives the entry `from_name` of `from` a further name in this directory: a hard link. Symbolic links are not followed.
     #[boxed]
     pub async fn link(&self, name: &[u8], (from, from_name): (&Self, &[u8])) -> Result<(), FsError> {
         check_name(from_name)?;
-        self.link_place(name, &from.place_of(from_name), None).await
+        link_place(self, name, &from.place_of(from_name), None).await
     }
 
     /// Makes a file without a name, as `O_TMPFILE` does. It ends with its last use, unless [`File::link`] names it.
@@ -154,9 +92,9 @@ impl<T: Store> Directory<T> {
         }
         let (inode, xattrs) = (self.new_inode(b".", new).await?, xattrs::encode_new(&new.xattrs)?);
         // Only its use keeps the file.
-        let in_use = shared.use_of(inode.object);
-        shared.end_uses_soon();
-        in_use.store(shared).await?;
+        let in_use = shared.uses.use_of(inode.object);
+        shared.uses.end_uses_soon();
+        in_use.store(&shared.uses).await?;
         let encoded = inode.encode();
         let mut records = encoded.records();
         let own = records.len();
@@ -184,7 +122,10 @@ impl<T: Store> File<T> {
     /// Gives the file a further name, or its first one.
     #[boxed]
     pub async fn link(&self, directory: &Directory<T>, name: &[u8]) -> Result<(), FsError> {
-        self.0.wherever(async |place| directory.link_place(name, place, Some(self.object())).await).await
+        self.0
+            .tracker
+            .wherever(async |place| link_place(directory, name, place, Some(self.object())).await)
+            .await
     }
 }
 
@@ -196,5 +137,67 @@ impl<T: Store> Fs<T> {
         let refused =
             || FsError::NotPermitted(format!("{}: a directory has one name only", shown(existing.as_ref())));
         parent.link(&name, (&from.parent, from.name.as_deref().ok_or_else(refused)?)).await
+    }
+}
+
+/// Gives the inode that `from` leads to the name `name` in this directory.
+pub(crate) async fn link_place<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    from: &Place<T>,
+    object: Option<ObjectId>,
+) -> Result<(), FsError> {
+    let (shared, form, mut in_use) = (&directory.shared, directory.shared.form(), false);
+    check_name(name)?;
+    check_timed(shared)?;
+    shared.use_features().await?;
+    let mut attempts = Attempts::default();
+    loop {
+        let entry = shared.read_existing(from, object, Epoch::MAX, &ALL).await?;
+        let (inode, arena) = (&entry.inode, Bump::new());
+        if inode.file_type == FileType::Directory {
+            return Err(FsError::NotPermitted(format!(
+                "{}: a directory has one name only",
+                shown(&from.dkey)
+            )));
+        }
+        if inode.links() >= LINKS_MAX {
+            return Err(FsError::TooManyLinks(shown(&from.dkey)));
+        }
+        let at = names::place_to_add(directory, name).await?;
+        let mut transaction = Transaction::new(&arena);
+        let change = NameChange { is_new: true, ..NameChange::default() };
+        shared.touch(&mut transaction, &at, Touch::at(shared.now()), change)?;
+        let mut inode_at = shared.linked_place(inode.object);
+        if shared.is_orphan(&entry.at) {
+            // The new note takes the place of the one that has the file removed.
+            shared.move_inode(&mut transaction, &entry, (&at, 0), true)?;
+            inode_at = at;
+        } else {
+            if inode.is_in_table() {
+                shared.count_links(&mut transaction, &entry, inode.links() + 1)?;
+            } else {
+                shared.move_inode(&mut transaction, &entry, (&inode_at, 2), in_use)?;
+                with_pointer(form, inode.object, |records| {
+                    transaction.at(&entry.at, Vec::new(), Change::Set(records))
+                })?;
+            }
+            with_pointer(form, inode.object, |records| {
+                transaction.at(&at, vec![form.absent()], Change::Set(records))
+            })?;
+        }
+        match transaction.commit(&shared.targets).await {
+            Ok(()) => {
+                shared.note_moved(&entry, &inode_at);
+                return Ok(());
+            }
+            Err(error) if is_in_use(&error) => in_use = !shared.uses.end_use(inode.object).await,
+            Err(error) if is_outdated(&error) => {
+                names::check_free(directory, name).await?;
+                shared.check_not_leaving(&entry, &error).await?;
+                attempts.note_refusal(name, &transaction, &error)?;
+            }
+            Err(error) => return Err(error.into()),
+        }
     }
 }

@@ -115,7 +115,7 @@ impl<T: Store> Shared<T> {
         akeys: &[&'static [u8]],
         user: Option<u64>,
     ) -> Result<(Stored, Grant), FsError> {
-        let (form, promise) = (self.form(), self.uses.next_number(self.options.random));
+        let (form, promise) = (self.form(), self.uses.next_number());
         let open = Open { user: user.unwrap_or(promise), promise, begins: user.is_none() };
         let stored_akeys = form.akeys_of(akeys);
         // Made first: if nobody waits for the answer any more, the use ends all the same.
@@ -154,45 +154,6 @@ impl<T: Store> Shared<T> {
     }
 }
 
-impl<T: Store> Directory<T> {
-    /// Looks a name up. A regular file whose entry lies at its home is opened by the same request.
-    #[boxed]
-    pub(crate) async fn look_to_open(&self, name: &[u8]) -> Result<Option<Looked<T>>, FsError> {
-        let shared = &self.shared;
-        if !shared.tells_uses() {
-            return Ok(self.inode(self.read_epoch(), name).await?.map(|inode| (inode, None)));
-        }
-        let looked = match shared.read_and_ask(&self.place_of(name), AKEYS, None).await {
-            Ok(Some((entry, grant))) => self.adopt(name, entry, grant).await.map(Some),
-            other => other.map(|_| None),
-        };
-        shared.end_uses_soon();
-        looked
-    }
-
-    /// Makes the handle of a file whose use has begun with the read of its entry.
-    async fn adopt(&self, name: &[u8], entry: Read<T>, mut grant: Grant) -> Result<Looked<T>, FsError> {
-        let (shared, inode) = (&self.shared, entry.inode.clone());
-        let Some(used) = grant.used.take() else { return Ok((inode, None)) };
-        if entry.pointer.is_some() || !shared.home_of(inode.object).is_ok_and(|home| used.is_at(home)) {
-            return shared.end_unadopted(used).await.map(|()| (inode, None));
-        }
-        let file = File::reopen(self, name, &inode)?;
-        if shared.uses.of(inode.object).is_some() {
-            // A second use would keep this mount from storing the size when it closes the file.
-            let is_open = file.0.is_protected();
-            return shared.end_unadopted(used).await.map(|()| (inode, is_open.then_some(file)));
-        }
-        let (open, entry) = (&file.0, Rc::new(entry));
-        open.move_to(self, name);
-        open.in_use.replace(Some(shared.uses.adopt(used, shared.targets.moment())));
-        open.may_be_gone.set(false);
-        open.remembered.note_read(&entry);
-        open.promised.last.replace(grant.promise(&entry, true));
-        Ok((inode, Some(file)))
-    }
-}
-
 impl<T: Store> OpenFile<T> {
     /// Its promise, if that holds now.
     pub(crate) fn promise(&self) -> Option<Rc<Promise<T>>> {
@@ -202,7 +163,7 @@ impl<T: Store> OpenFile<T> {
     pub(crate) fn holds(&self, promise: &Promise<T>) -> bool {
         (self.targets().is_before(promise.until) || self.targets().has_defect(OVERSTAYED_PROMISE))
             && !promise.is_given_up.get()
-            && promise.open.user == self.user()
+            && promise.open.user == self.tracker.user()
     }
 
     /// Reads the entry for a read of the file, and gets a promise with it if it can. `None`: this handle cannot ask for one now.
@@ -211,20 +172,65 @@ impl<T: Store> OpenFile<T> {
         akeys: &[&'static [u8]],
     ) -> Result<Option<Rc<Read<T>>>, FsError> {
         // Only a use keeps the data of a removed file, and a promise ends with its use.
-        if !self.is_protected() || self.promised.is_asking.replace(true) {
+        if !self.tracker.is_protected() || self.promised.is_asking.replace(true) {
             return Ok(None);
         }
-        let (_asking, user) = (Asking(&self.promised.is_asking), self.user());
+        let (_asking, user) = (Asking(&self.promised.is_asking), self.tracker.user());
         let look = async |place: &Place<T>| {
             let found = self.shared.read_and_ask(place, akeys, Some(user)).await?;
             let found = found.filter(|(entry, _)| entry.inode.object == self.object());
             found.ok_or_else(|| FsError::NotFound(shown(&place.dkey)))
         };
-        let (entry, grant) = self.wherever(look).await?;
+        let (entry, grant) = self.tracker.wherever(look).await?;
         let entry = Rc::new(entry);
         if let Some(promise) = grant.promise(&entry, akeys.contains(&akey::DATA)) {
             self.promised.last.replace(Some(promise));
         }
         Ok(Some(entry))
     }
+}
+
+/// Looks a name up. A regular file whose entry lies at its home is opened by the same request.
+#[boxed]
+pub(crate) async fn look_to_open<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+) -> Result<Option<Looked<T>>, FsError> {
+    let shared = &directory.shared;
+    if !shared.tells_uses() {
+        return Ok(directory.inode(directory.read_epoch(), name).await?.map(|inode| (inode, None)));
+    }
+    let looked = match shared.read_and_ask(&directory.place_of(name), AKEYS, None).await {
+        Ok(Some((entry, grant))) => adopt(directory, name, entry, grant).await.map(Some),
+        other => other.map(|_| None),
+    };
+    shared.uses.end_uses_soon();
+    looked
+}
+
+/// Makes the handle of a file whose use has begun with the read of its entry.
+async fn adopt<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    entry: Read<T>,
+    mut grant: Grant,
+) -> Result<Looked<T>, FsError> {
+    let (shared, inode) = (&directory.shared, entry.inode.clone());
+    let Some(used) = grant.used.take() else { return Ok((inode, None)) };
+    if entry.pointer.is_some() || !shared.uses.home_of(inode.object).is_ok_and(|home| used.is_at(home)) {
+        return shared.uses.end_unadopted(used).await.map(|()| (inode, None));
+    }
+    let file = File::reopen(directory, name, &inode)?;
+    if shared.uses.of(inode.object).is_some() {
+        // A second use would keep this mount from storing the size when it closes the file.
+        let is_open = file.0.tracker.is_protected();
+        return shared.uses.end_unadopted(used).await.map(|()| (inode, is_open.then_some(file)));
+    }
+    let (open, entry) = (&file.0, Rc::new(entry));
+    open.tracker.move_to(directory, name);
+    open.tracker.in_use.replace(Some(shared.uses.adopt(used, shared.targets.moment())));
+    open.tracker.may_be_gone.set(false);
+    open.remembered.note_read(&entry);
+    open.promised.last.replace(grant.promise(&entry, true));
+    Ok((inode, Some(file)))
 }

@@ -24,7 +24,9 @@ use crate::{
         layout,
     },
     fs::{Shared, Store},
-    timed::{attempts::Attempts, in_use::is_in_use, is_not_empty, is_outdated, transaction::Transaction},
+    timed::{
+        attempts::Attempts, in_use::is_in_use, is_not_empty, is_outdated, names, transaction::Transaction,
+    },
     transactional::TimedOnly,
 };
 
@@ -153,7 +155,7 @@ impl<T: Store> Shared<T> {
     /// After a move: a file that this mount has open lies at `at` now.
     pub(crate) fn note_moved(&self, entry: &Read<T>, at: &Place<T>) {
         if let Some(open) = self.opened(entry.inode.object).filter(|_| entry.pointer.is_none()) {
-            *open.place.borrow_mut() = Some(at.clone());
+            *open.tracker.place.borrow_mut() = Some(at.clone());
         }
     }
 }
@@ -183,7 +185,7 @@ async fn rename<T: Store>(
     let (old, now, arena) = (source.name_at(), shared.now(), Bump::new());
     let new = match &target {
         Some(target) => target.name_at().clone(),
-        None => match to.parent.place_to_add(to.name).await {
+        None => match names::place_to_add(to.parent, to.name).await {
             Err(FsError::Exists(_)) => return attempts.note(to.name, b"").map(|()| Renamed::Outdated),
             at => at?,
         },
@@ -255,8 +257,8 @@ async fn rename<T: Store>(
         Err(error) if is_in_use(&error) => Ok(Renamed::InUse),
         Err(error) if is_not_empty(&error) => Err(FsError::NotEmpty(shown(to.name))),
         Err(error) if is_outdated(&error) => {
-            from.parent.check_there().await?;
-            to.parent.check_there().await?;
+            names::check_there(from.parent).await?;
+            names::check_there(to.parent).await?;
             attempts.note_refusal(from.name, &transaction, &error).map(|()| Renamed::Outdated)
         }
         Err(error) => Err(error.into()),
@@ -267,55 +269,6 @@ async fn rename<T: Store>(
 pub(crate) type Named<'a, T> = (&'a Directory<T>, &'a [u8], Option<&'a [u8]>);
 
 impl<T: Store> Fs<T> {
-    /// Moves an entry between open directories. A path is followed only if a directory is to move there.
-    /// False if the names are not those of the expected inodes.
-    #[boxed]
-    pub(crate) async fn rename_named(
-        &self,
-        from: Named<'_, T>,
-        to: Named<'_, T>,
-        mut manner: Manner,
-    ) -> Result<bool, FsError> {
-        self.0.require(TimedOnly::RenameByHandle)?;
-        if manner.whiteout.is_some() && manner.mode == RenameMode::Exchange {
-            return Err(FsError::Invalid("an exchange leaves no name for a whiteout".to_owned()));
-        }
-        self.0.check_writable()?;
-        self.0.use_features().await?;
-        let (mut follows_paths, mut attempts) = (false, Attempts::default());
-        loop {
-            let (mut count, mut chains) = (None, [None, None]);
-            if follows_paths {
-                // Before the paths are followed: a move of a directory after that is noticed.
-                count = moves(&self.0).await?;
-                if manner.mode == RenameMode::Exchange {
-                    chains[0] = Some(self.chain_to(from).await?);
-                }
-                chains[1] = Some(self.chain_to(to).await?);
-            }
-            let source = End { parent: from.0, name: from.1, chain: chains[0].as_deref() };
-            let target = End { parent: to.0, name: to.1, chain: chains[1].as_deref() };
-            match rename(&source, &target, count.as_deref(), manner, &mut attempts).await? {
-                Renamed::Done => return Ok(true),
-                Renamed::Unexpected => return Ok(false),
-                Renamed::Outdated => {}
-                Renamed::NeedsPaths => follows_paths = true,
-                Renamed::InUse => manner.in_use = !self.0.end_uses().await,
-            }
-        }
-    }
-
-    async fn chain_to(&self, (directory, name, path): Named<'_, T>) -> Result<Vec<ObjectId>, FsError> {
-        let path = path.ok_or_else(|| FsError::NotFound(format!("the folder of {}", shown(name))))?;
-        let found = walk(self.root(), path, Last::Follow).await?;
-        let mut chain = found.chain.clone();
-        chain.push(found.directory()?.object());
-        match chain.last() == Some(&directory.object()) {
-            true => Ok(chain),
-            false => Err(FsError::NotFound(shown(path))),
-        }
-    }
-
     /// Moves an entry by path, in a timed container.
     pub async fn rename_with(
         &self,
@@ -341,8 +294,60 @@ impl<T: Store> Fs<T> {
             match rename(&source, &target, count.as_deref(), manner, &mut attempts).await? {
                 Renamed::Done => return Ok(()),
                 Renamed::Outdated | Renamed::NeedsPaths | Renamed::Unexpected => {}
-                Renamed::InUse => manner.in_use = !self.0.end_uses().await,
+                Renamed::InUse => manner.in_use = !self.0.uses.end_uses().await,
             }
         }
+    }
+}
+
+/// Moves an entry between open directories. A path is followed only if a directory is to move there.
+/// False if the names are not those of the expected inodes.
+#[boxed]
+pub(crate) async fn rename_named<T: Store>(
+    fs: &Fs<T>,
+    from: Named<'_, T>,
+    to: Named<'_, T>,
+    mut manner: Manner,
+) -> Result<bool, FsError> {
+    fs.0.require(TimedOnly::RenameByHandle)?;
+    if manner.whiteout.is_some() && manner.mode == RenameMode::Exchange {
+        return Err(FsError::Invalid("an exchange leaves no name for a whiteout".to_owned()));
+    }
+    fs.0.check_writable()?;
+    fs.0.use_features().await?;
+    let (mut follows_paths, mut attempts) = (false, Attempts::default());
+    loop {
+        let (mut count, mut chains) = (None, [None, None]);
+        if follows_paths {
+            // Before the paths are followed: a move of a directory after that is noticed.
+            count = moves(&fs.0).await?;
+            if manner.mode == RenameMode::Exchange {
+                chains[0] = Some(chain_to(fs, from).await?);
+            }
+            chains[1] = Some(chain_to(fs, to).await?);
+        }
+        let source = End { parent: from.0, name: from.1, chain: chains[0].as_deref() };
+        let target = End { parent: to.0, name: to.1, chain: chains[1].as_deref() };
+        match rename(&source, &target, count.as_deref(), manner, &mut attempts).await? {
+            Renamed::Done => return Ok(true),
+            Renamed::Unexpected => return Ok(false),
+            Renamed::Outdated => {}
+            Renamed::NeedsPaths => follows_paths = true,
+            Renamed::InUse => manner.in_use = !fs.0.uses.end_uses().await,
+        }
+    }
+}
+
+async fn chain_to<T: Store>(
+    fs: &Fs<T>,
+    (directory, name, path): Named<'_, T>,
+) -> Result<Vec<ObjectId>, FsError> {
+    let path = path.ok_or_else(|| FsError::NotFound(format!("the folder of {}", shown(name))))?;
+    let found = walk(fs.root(), path, Last::Follow).await?;
+    let mut chain = found.chain.clone();
+    chain.push(found.directory()?.object());
+    match chain.last() == Some(&directory.object()) {
+        true => Ok(chain),
+        false => Err(FsError::NotFound(shown(path))),
     }
 }

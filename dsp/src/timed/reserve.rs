@@ -13,7 +13,7 @@ use crate::{
     directory::{making::beside, path::check_name},
     format::folder::{NEW_FOLDER, NameChange, OWN_DKEY, Touch, UP, subfolder, up_to},
     fs::Store,
-    timed::{is_outdated, transaction::Transaction},
+    timed::{is_outdated, names, transaction::Transaction},
     transactional::TimedOnly,
 };
 
@@ -39,7 +39,7 @@ impl<T: Store> Directory<T> {
             return Err(feature.refusal());
         }
         let (xattrs, inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
-        let (at, arena, encoded) = (self.place_to_add(name).await?, Bump::new(), inode.encode());
+        let (at, arena, encoded) = (names::place_to_add(self, name).await?, Bump::new(), inode.encode());
         let mut transaction = Transaction::new(&arena);
         let change = NameChange { is_new: true, comes: subfolder(&inode), ..NameChange::default() };
         shared.touch(&mut transaction, &at, Touch::at(inode.changed), change)?;
@@ -52,7 +52,7 @@ impl<T: Store> Directory<T> {
         transaction.add(&document.step(OWN_DKEY, Vec::new(), Change::Set(&own))?);
         match transaction.commit_removing(&shared.targets).await {
             Ok(()) => Ok(Some(inode)),
-            Err(error) if is_outdated(&error) => self.check_free(name).await.map(|()| None),
+            Err(error) if is_outdated(&error) => names::check_free(self, name).await.map(|()| None),
             Err(error) => Err(error.into()),
         }
     }

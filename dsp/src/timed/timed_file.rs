@@ -42,14 +42,14 @@ impl<T: Store> OpenFile<T> {
         let read = async |place: &Place<T>| {
             self.shared.read_existing(place, Some(self.object()), Epoch::MAX, AKEYS).await
         };
-        let entry = Rc::new(self.wherever(read).await?);
+        let entry = Rc::new(self.tracker.wherever(read).await?);
         self.remembered.note_read(&entry);
         Ok(entry)
     }
 
     /// The entry on which to build a change whose conditions include its state: the remembered one, if that is `useful`.
     pub(super) async fn basis(&self, useful: impl FnOnce(&Inode) -> bool) -> Result<Rc<Read<T>>, FsError> {
-        self.place()?;
+        self.tracker.place()?;
         match self.remembered.entry().filter(|entry| useful(&entry.inode)) {
             Some(entry) => Ok(entry),
             None => self.entry().await,
@@ -84,8 +84,8 @@ impl<T: Store> OpenFile<T> {
         let has = |is_kind: fn(&Change<'_>) -> bool| steps.iter().any(|step| is_kind(&step.change));
         let removes = has(|change| matches!(change, Change::Remove(_)))
             && !has(|change| matches!(change, Change::Write(..)));
-        let in_use = self.unstored_use().filter(|_| !removes);
-        let last = in_use.as_ref().map(|in_use| in_use.step_to_store(&self.shared)).transpose()?;
+        let in_use = self.tracker.unstored_use().filter(|_| !removes);
+        let last = in_use.as_ref().map(|in_use| in_use.step_to_store(&self.shared.uses)).transpose()?;
         let is_made = has_held(self.change(change, (steps, last), sole).await)?;
         in_use.filter(|_| is_made).inspect(|in_use| in_use.is_stored.set(true));
         Ok(is_made)
@@ -138,10 +138,10 @@ impl<T: Store> OpenFile<T> {
         self.use_to_write().await?;
         let mut seems_marked = self.remembered.entry().is_some_and(|entry| entry.inode.is_being_written());
         while !self.state.holds_mark() {
-            if let Some(in_use) = self.unstored_use().filter(|_| seems_marked) {
-                in_use.store(&self.shared).await?;
+            if let Some(in_use) = self.tracker.unstored_use().filter(|_| seems_marked) {
+                in_use.store(&self.shared.uses).await?;
             }
-            let is_stored = self.unstored_use().is_none();
+            let is_stored = self.tracker.unstored_use().is_none();
             let found = self.basis(|inode| !inode.is_being_written()).await?;
             seems_marked = found.inode.is_being_written();
             if !seems_marked {

@@ -21,9 +21,11 @@ use daos_xstream::{Time, boxed, rpc::Status, sync::Notify};
 use crate::{
     FsError,
     format::layout,
-    fs::{Shared, Store},
-    timed::has_status,
+    fs::Store,
+    timed::{Place, has_status},
 };
+use daos_dsm::rpc::object::flags;
+use daos_dsr::client::Document;
 
 /// Uses, each with its number.
 type Ended = Vec<(ObjectId, u64)>;
@@ -74,20 +76,20 @@ pub(crate) struct InUse {
 
 impl InUse {
     /// The step that tells the target of it, as a part of the transaction that makes the file.
-    pub(crate) fn step<T: Store>(&self, shared: &Shared<T>) -> Result<Step<'static>, FsError> {
-        shared.step_for_users(self.object, vec![Condition::Used(self.number)], Change::Nothing)
+    pub(crate) fn step<T: Store>(&self, uses: &Uses<T>) -> Result<Step<'static>, FsError> {
+        uses.step_for_users(self.object, vec![Condition::Used(self.number)], Change::Nothing)
     }
 
     /// The last step of a transaction that has the target store it.
-    pub(crate) fn step_to_store<T: Store>(&self, shared: &Shared<T>) -> Result<Step<'static>, FsError> {
-        shared.step_for_users(self.object, vec![Condition::Writes(self.number)], Change::Nothing)
+    pub(crate) fn step_to_store<T: Store>(&self, uses: &Uses<T>) -> Result<Step<'static>, FsError> {
+        uses.step_for_users(self.object, vec![Condition::Writes(self.number)], Change::Nothing)
     }
 
     /// Has the target store it, with a request of its own.
     #[boxed]
-    pub(crate) async fn store<T: Store>(&self, shared: &Shared<T>) -> Result<(), FsError> {
+    pub(crate) async fn store<T: Store>(&self, uses: &Uses<T>) -> Result<(), FsError> {
         loop {
-            match shared.targets.transact(&[self.step_to_store(shared)?]).await {
+            match uses.targets.transact(&[self.step_to_store(uses)?]).await {
                 Err(DsrError::StaleMap { .. }) => {}
                 stored => return stored.map(|()| self.is_stored.set(true)).map_err(gone_if_leaving),
             }
@@ -95,17 +97,17 @@ impl InUse {
     }
 
     /// Whether a crash may have forgotten it too long ago for a new open to rely on it.
-    pub(crate) fn is_doubtful<T: Store>(&self, shared: &Shared<T>) -> bool {
-        !self.is_stored.get() && !shared.targets.is_before(self.told_at.get() + STORED_WITHIN)
+    pub(crate) fn is_doubtful<T: Store>(&self, uses: &Uses<T>) -> bool {
+        !self.is_stored.get() && !uses.targets.is_before(self.told_at.get() + STORED_WITHIN)
     }
 
     /// Tells the target of it.
     #[boxed]
-    pub(crate) async fn tell<T: Store>(&self, shared: &Shared<T>) -> Result<Vec<u8>, FsError> {
+    pub(crate) async fn tell<T: Store>(&self, uses: &Uses<T>) -> Result<Vec<u8>, FsError> {
         loop {
-            match shared.targets.begin_use(shared.home_of(self.object)?, self.number).await {
+            match uses.targets.begin_use(uses.home_of(self.object)?, self.number).await {
                 Err(DsrError::StaleMap { .. }) => {}
-                told => return Ok(told.inspect(|_| self.told_at.set(shared.targets.moment()))?),
+                told => return Ok(told.inspect(|_| self.told_at.set(uses.targets.moment()))?),
             }
         }
     }
@@ -157,8 +159,10 @@ struct Outbox {
 }
 
 /// The files that a mount uses.
-#[derive(Default)]
-pub(crate) struct Uses {
+pub(crate) struct Uses<T> {
+    targets: T,
+    /// Numbers count from here.
+    random: u64,
     /// Those in use, and those whose end a target has not confirmed.
     known: RefCell<BTreeMap<ObjectId, Weak<InUse>>>,
     /// Not sorted by target yet.
@@ -171,7 +175,12 @@ pub(crate) struct Uses {
     count: Cell<u64>,
 }
 
-impl Uses {
+impl<T: Store> Uses<T> {
+    pub(crate) fn new(targets: T, random: u64) -> Rc<Self> {
+        let (known, ended, abandoned, outboxes, told, count) = Default::default();
+        Rc::new(Self { targets, random, known, ended, abandoned, outboxes, told, count })
+    }
+
     /// The use of a file that lasts already.
     pub(crate) fn of(&self, object: ObjectId) -> Option<Rc<InUse>> {
         self.known
@@ -181,18 +190,15 @@ impl Uses {
             .filter(|known| known.state.get() == UseState::Held)
     }
 
-    /// Makes a use that ends when it is dropped. Its target has to be told that it begins.
-    fn begin(&self, object: ObjectId, random: u64, now: Time) -> Rc<InUse> {
-        if let Some(known) = self.of(object) {
-            return known;
-        }
-        self.keep(object, self.next_number(random), now)
+    /// This mount's use of a file, which ends when it is dropped. The target of a new one has to be told.
+    pub(crate) fn use_of(&self, file: ObjectId) -> Rc<InUse> {
+        self.of(file).unwrap_or_else(|| self.keep(file, self.next_number(), self.targets.moment()))
     }
 
     /// A number for a use or a promise.
-    pub(crate) fn next_number(&self, random: u64) -> u64 {
+    pub(crate) fn next_number(&self) -> u64 {
         self.count.set(self.count.get() + 1);
-        random.wrapping_add(self.count.get()).max(1)
+        self.random.wrapping_add(self.count.get()).max(1)
     }
 
     /// A request to open an entry at `at` is about to begin a use of this number.
@@ -250,13 +256,6 @@ impl Uses {
         }
         ended
     }
-}
-
-impl<T: Store> Shared<T> {
-    /// This mount's use of a file. The target of a new one has to be told.
-    pub(crate) fn use_of(&self, file: ObjectId) -> Rc<InUse> {
-        self.uses.begin(file, self.options.random, self.targets.moment())
-    }
 
     /// The vpool that knows the uses of a file.
     pub(crate) fn home_of(&self, file: ObjectId) -> Result<ObjectAddress, FsError> {
@@ -285,25 +284,25 @@ impl<T: Store> Shared<T> {
 
     /// Has targets told of what was closed. What they do not hear they find out when the container is closed.
     pub(crate) fn end_uses_soon(self: &Rc<Self>) {
-        for (object, number) in self.uses.ended.take() {
+        for (object, number) in self.ended.take() {
             // A target that was lost knows no users any more.
             let Some(home) = self.home_of(object).ok().filter(|_| number != UNTOLD) else {
                 self.forget_closed(object);
-                self.uses.told.notify_all();
+                self.told.notify_all();
                 continue;
             };
-            let mut outboxes = self.uses.outboxes.borrow_mut();
+            let mut outboxes = self.outboxes.borrow_mut();
             let outbox = outboxes.entry(home.ordinal).or_default();
             outbox.ended.push((object, number));
             if outbox.ended.len() == 1 && outbox.tellers < TELLERS_MAX {
                 outbox.tellers += 1;
-                let shared = self.clone();
-                self.targets.spawn(async move { shared.tell(home.ordinal).await });
+                let uses = self.clone();
+                self.targets.spawn(async move { uses.tell(home.ordinal).await });
             }
         }
-        for (at, number) in self.uses.abandoned.take() {
-            let shared = self.clone();
-            self.targets.spawn(async move { drop(shared.end_at(at, number).await) });
+        for (at, number) in self.abandoned.take() {
+            let uses = self.clone();
+            self.targets.spawn(async move { drop(uses.end_at(at, number).await) });
         }
     }
 
@@ -332,35 +331,35 @@ impl<T: Store> Shared<T> {
 
     async fn tell(&self, target: u32) {
         loop {
-            let ended = self.uses.next_for(target);
+            let ended = self.next_for(target);
             if ended.is_empty() {
                 return;
             }
             // Whoever waits for that runs after the request has left.
-            self.uses.told.notify_all();
+            self.told.notify_all();
             while let Ok(home) = self.home_of(ended[0].0)
                 && let Err(DsrError::StaleMap { .. }) = self.targets.end_uses(home, &ended).await
             {
             }
             ended.iter().for_each(|(object, _)| self.forget_closed(*object));
-            self.uses.told.notify_all();
+            self.told.notify_all();
         }
     }
 
     /// Returns when the end of the use of `object` is on its way: a program that has closed a file may do nothing else for long.
     pub(crate) async fn end_use_at_once(self: &Rc<Self>, object: ObjectId) {
         self.end_uses_soon();
-        while self.uses.has_to_be_sent(object) {
-            self.uses.told.notified().await;
+        while self.has_to_be_sent(object) {
+            self.told.notified().await;
         }
     }
 
     /// Returns when the target knows of the end. False if there was nothing to tell.
     pub(crate) async fn end_use(self: &Rc<Self>, object: ObjectId) -> bool {
         self.end_uses_soon();
-        let ends = self.uses.is_ending(object);
-        while self.uses.is_ending(object) {
-            self.uses.told.notified().await;
+        let ends = self.is_ending(object);
+        while self.is_ending(object) {
+            self.told.notified().await;
         }
         ends
     }
@@ -368,7 +367,7 @@ impl<T: Store> Shared<T> {
     /// The same for all that was closed until now.
     pub(crate) async fn end_uses(self: &Rc<Self>) -> bool {
         self.end_uses_soon();
-        let closed = self.uses.closed();
+        let closed = self.closed();
         for object in &closed {
             self.end_use(*object).await;
         }
@@ -376,8 +375,51 @@ impl<T: Store> Shared<T> {
     }
 
     fn forget_closed(&self, object: ObjectId) {
-        if self.uses.is_ending(object) {
-            self.uses.known.borrow_mut().remove(&object);
+        if self.is_ending(object) {
+            self.known.borrow_mut().remove(&object);
         }
+    }
+
+    /// Uses a file from now on. Also returns its place, if somebody has moved it while others used it.
+    pub(crate) async fn begin_use(
+        self: &Rc<Self>,
+        file: ObjectId,
+    ) -> Result<(Rc<InUse>, Option<Place<T>>), FsError> {
+        self.end_uses_soon();
+        // Made first: if nobody waits for the answer any more the use ends all the same.
+        let in_use = self.use_of(file);
+        let told = in_use.tell(self).await?;
+        if told.is_empty() {
+            return Ok((in_use, None));
+        }
+        let place = told.split_at_checked(24).and_then(|(directory, name)| {
+            ObjectId::from_bytes(directory).map(|directory| (directory, name.to_vec()))
+        });
+        let (directory, dkey) =
+            place.ok_or_else(|| FsError::Corrupt("the note about a file makes no sense".to_owned()))?;
+        let document = Rc::new(Document::open(&self.targets, directory)?);
+        Ok((in_use, Some(Place { document, dkey })))
+    }
+
+    /// The number of this mount's use of a file; 0 if it does not use it.
+    pub(crate) fn user_of(&self, file: ObjectId) -> u64 {
+        self.of(file).map_or(0, |own| own.number)
+    }
+
+    pub(super) fn step_to_be_alone(&self, file: ObjectId, user: u64) -> Result<Step<'static>, FsError> {
+        self.step_for_users(file, vec![Condition::Unused(user)], Change::Nothing)
+    }
+
+    /// The number of a use; for 0, a new one that keeps two callers without a use apart.
+    pub(crate) fn user_or_new(&self, user: u64) -> u64 {
+        if user == 0 { self.next_number() } else { user }
+    }
+
+    /// Fails if a file has any use but that of `user`, or if somebody else is storing its size. Its home notices new uses from now on.
+    /// Returns a step that is refused after such a use, if it has the flag [`UNREAD`](flags::UNREAD).
+    pub(crate) async fn check_alone(&self, file: ObjectId, user: u64) -> Result<Step<'static>, FsError> {
+        let step = self.step_to_be_alone(file, user)?;
+        self.targets.transact_sole(std::slice::from_ref(&step), &[flags::ARMS]).await?;
+        Ok(step)
     }
 }

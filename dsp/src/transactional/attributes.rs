@@ -7,7 +7,7 @@ use daos_xstream::boxed;
 use super::locks::Turn;
 use crate::{
     Changes, Directory, FsError, Inode,
-    directory::Place,
+    directory::{Place, stat},
     error::shown,
     file::FILE_BYTES_MAX,
     format::{
@@ -16,55 +16,8 @@ use crate::{
         shrinking::shrunk,
     },
     fs::Store,
+    transactional::{locks, names},
 };
-
-impl<T: Store> Directory<T> {
-    /// Changes attributes of an entry. If `object` is given, the name must still belong to it.
-    #[boxed]
-    pub(crate) async fn change_entry_transactional(
-        &self,
-        name: &[u8],
-        object: Option<ObjectId>,
-        changes: &Changes,
-    ) -> Result<(), FsError> {
-        self.change_held(&self.lock_entry(name).await?, &self.place_of(name), object, changes).await
-    }
-
-    /// Changes attributes of the directory itself.
-    #[boxed]
-    pub(crate) async fn change_own_transactional(&self, changes: &Changes) -> Result<(), FsError> {
-        let place = &self.place;
-        let turn = self.shared.turn(vec![((place.document.id(), Some(place.dkey.clone())), true)]).await?;
-        self.change_held(&turn, place, Some(self.object()), changes).await
-    }
-
-    /// Applies the changes to the entry at `place`, whose lock the caller holds. A file that is cut lies in this directory.
-    async fn change_held(
-        &self,
-        turn: &Turn,
-        place: &Place<T>,
-        object: Option<ObjectId>,
-        changes: &Changes,
-    ) -> Result<(), FsError> {
-        let mut akeys = akeys_without_data().to_vec();
-        akeys.extend((!changes.xattrs.is_empty()).then_some(akey::XATTRS));
-        let found = self.shared.read_existing(place, object, turn.epoch(), &akeys).await?;
-        let mut fields =
-            changes.applied(&place.dkey, &found.inode, self.shared.now())?.fields_unlike(&found.inode);
-        fields.extend(
-            changes.xattrs_applied(&place.dkey, found.stored.xattrs())?.map(|value| (akey::XATTRS, value)),
-        );
-        if let Some(size) = changes.size {
-            truncate(self, turn, &place.dkey, &found.inode, size).await?;
-        }
-        let records = records_of(&fields);
-        match shrunk([&[], found.stored.xattrs()], &records) {
-            Some(_) => place.document.rewrite(turn.epoch(), &place.dkey, &records).await?,
-            None => place.document.update(turn.epoch(), &place.dkey, &records).await?,
-        }
-        Ok(())
-    }
-}
 
 /// Cuts or extends a file; the caller holds the lock of its name.
 async fn truncate<T: Store>(
@@ -80,7 +33,7 @@ async fn truncate<T: Store>(
     let shared = &parent.shared;
     let document: &Document<T> = &parent.document;
     let first_block = shared.first_block();
-    let current = parent.completed(inode.clone()).await?.size;
+    let current = stat::completed(parent, inode.clone()).await?.size;
     let cuts_array = size < current && (inode.is_being_written() || current > first_block);
     let stored = document.fetch(turn.epoch(), name, &[akey::DATA]).await?;
     let mut first = stored.into_iter().next().and_then(Fetched::value).unwrap_or_default();
@@ -109,6 +62,60 @@ async fn truncate<T: Store>(
     if let Some(open) = open {
         open.end.set(open.end.get().min(size));
         open.forget_size();
+    }
+    Ok(())
+}
+
+/// Changes attributes of an entry. If `object` is given, the name must still belong to it.
+#[boxed]
+pub(super) async fn change_entry<T: Store>(
+    directory: &Directory<T>,
+    name: &[u8],
+    object: Option<ObjectId>,
+    changes: &Changes,
+) -> Result<(), FsError> {
+    change_held(
+        directory,
+        &names::lock_entry(directory, name).await?,
+        &directory.place_of(name),
+        object,
+        changes,
+    )
+    .await
+}
+
+/// Changes attributes of the directory itself.
+#[boxed]
+pub(super) async fn change_own<T: Store>(directory: &Directory<T>, changes: &Changes) -> Result<(), FsError> {
+    let place = &directory.place;
+    let turn =
+        locks::turn(&directory.shared, vec![((place.document.id(), Some(place.dkey.clone())), true)]).await?;
+    change_held(directory, &turn, place, Some(directory.object()), changes).await
+}
+
+/// Applies the changes to the entry at `place`, whose lock the caller holds. A file that is cut lies in this directory.
+async fn change_held<T: Store>(
+    directory: &Directory<T>,
+    turn: &Turn,
+    place: &Place<T>,
+    object: Option<ObjectId>,
+    changes: &Changes,
+) -> Result<(), FsError> {
+    let mut akeys = akeys_without_data().to_vec();
+    akeys.extend((!changes.xattrs.is_empty()).then_some(akey::XATTRS));
+    let found = directory.shared.read_existing(place, object, turn.epoch(), &akeys).await?;
+    let mut fields =
+        changes.applied(&place.dkey, &found.inode, directory.shared.now())?.fields_unlike(&found.inode);
+    fields.extend(
+        changes.xattrs_applied(&place.dkey, found.stored.xattrs())?.map(|value| (akey::XATTRS, value)),
+    );
+    if let Some(size) = changes.size {
+        truncate(directory, turn, &place.dkey, &found.inode, size).await?;
+    }
+    let records = records_of(&fields);
+    match shrunk([&[], found.stored.xattrs()], &records) {
+        Some(_) => place.document.rewrite(turn.epoch(), &place.dkey, &records).await?,
+        None => place.document.update(turn.epoch(), &place.dkey, &records).await?,
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! * Operations take keys in ascending order, and each key once, so that no two wait for each other.
 //! * A key nobody holds or waits for takes no memory.
 
+use crate::{FsError, Store, transactional::Shared};
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use daos_dsr::client::Ticket;
@@ -131,4 +132,11 @@ impl Drop for Guard {
         drop(states);
         changed.notify_all();
     }
+}
+
+/// The right to change what is locked by `keys`.
+pub(super) async fn turn<T: Store>(shared: &Shared<T>, keys: Vec<(LockKey, bool)>) -> Result<Turn, FsError> {
+    shared.check_writable()?;
+    let guards = shared.transactional.locks.take_all(keys).await;
+    Ok(Turn::new(shared.ticket()?, guards))
 }

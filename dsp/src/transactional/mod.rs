@@ -1,7 +1,7 @@
 //! The name space of a transactional container: the tree belongs to one client at a time, or to a job whose processes co-operate.
 //!
 //! Requests have no conditions here. The operations of one mount exclude each other with [`locks`], and write into the epoch that the client holds.
-//! [`names`], [`rename`], [`attributes`] and [`files`] change the tree. [`unsupported`] lists the calls that are refused.
+//! [`calls`] is the way in. [`names`], [`rename`], [`attributes`] and [`files`] change the tree. [`unsupported`] lists the calls that are refused.
 //!
 //! # Invariants
 //!
@@ -22,17 +22,19 @@ use crate::{
     FsError, Superblock,
     file::OpenFile,
     format::folder::ALIVE,
-    fs::{Shared, Store, weak_map::WeakMap},
+    fs::{Shared, weak_map::WeakMap},
 };
 
 mod attributes;
+mod calls;
 mod files;
 mod locks;
 mod names;
 mod rename;
 mod unsupported;
 
-use locks::{LockKey, Locks, Turn};
+pub(crate) use calls::Transactional;
+use locks::Locks;
 pub(crate) use unsupported::TimedOnly;
 
 /// The records that a new root directory keeps about itself.
@@ -82,13 +84,4 @@ pub(crate) fn check_mountable(superblock: &Superblock) -> Result<(), FsError> {
         ));
     }
     Ok(())
-}
-
-impl<T: Store> Shared<T> {
-    /// The right to change what is locked by `keys`.
-    async fn turn(&self, keys: Vec<(LockKey, bool)>) -> Result<Turn, FsError> {
-        self.check_writable()?;
-        let guards = self.transactional.locks.take_all(keys).await;
-        Ok(Turn::new(self.ticket()?, guards))
-    }
 }

@@ -10,31 +10,18 @@ use daos_types::Epoch;
 use daos_xstream::boxed;
 
 use crate::{
-    Directory, FileType, Fs, FsError, Inode,
-    directory::path::{Last, Walked, check_name, walk},
+    Directory, FileType, FsError, Inode,
+    directory::path::{Walked, check_name},
     error::shown,
     format::layout,
     fs::Store,
+    transactional::{locks, names},
 };
-
-impl<T: Store> Fs<T> {
-    /// Moves an entry by path. Follows the paths again if a directory moves meanwhile.
-    pub(crate) async fn rename_transactional(&self, from: &[u8], to: &[u8]) -> Result<(), FsError> {
-        self.0.check_writable()?;
-        loop {
-            let source = walk(self.root(), from, Last::Entry).await?;
-            let target = walk(self.root(), to, Last::Entry).await?;
-            if rename(source, target).await? {
-                return Ok(());
-            }
-        }
-    }
-}
 
 /// Moves what `from` found to where `to` leads. False if a directory has moved since the paths were followed, so that they
 /// have to be followed again; nothing has changed then.
 #[boxed]
-async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<bool, FsError> {
+pub(super) async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<bool, FsError> {
     let invalid = |what: &str| FsError::Invalid(what.to_owned());
     let (Some(from_name), Some(to_name)) = (&from.name, &to.name) else {
         return Err(FsError::Busy("the root directory, \".\" or \"..\"".to_owned()));
@@ -76,10 +63,10 @@ async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<bool, FsErro
         {
             keys.push(((target.object, None), true));
         }
-        let turn = shared.turn(keys).await?;
+        let turn = locks::turn(shared, keys).await?;
         let epoch = turn.epoch();
-        from.parent.check_alive()?;
-        to.parent.check_alive()?;
+        names::check_alive(&from.parent)?;
+        names::check_alive(&to.parent)?;
         let same = |now: &Option<Inode>, then: Option<&Inode>| {
             now.as_ref().map(|inode| inode.object) == then.map(|inode| inode.object)
         };
@@ -101,8 +88,8 @@ async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<bool, FsErro
         }
         let in_the_way = akeys_of(&to.parent, to_name, epoch).await?;
         // Times first: they may find no space, and are no loss.
-        to.parent.change(&turn, async { Ok(()) }).await?;
-        from.parent.change(&turn, async { Ok(()) }).await?;
+        names::change_and_touch(&to.parent, &turn, async { Ok(()) }).await?;
+        names::change_and_touch(&from.parent, &turn, async { Ok(()) }).await?;
         let steps = turn.begin_steps(format!("moving {} to {}", shown(from_name), shown(to_name)));
         let written = write_over(&to.parent, to_name, &entry, &in_the_way, epoch).await;
         match written {
@@ -118,16 +105,16 @@ async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<bool, FsErro
         // What fails from here on leaves unused data behind; the rename has happened, and an open file goes with its name.
         let cleared = match (replaced_directory, &target_now) {
             (Some(directory), _) => {
-                directory.set_removed();
+                names::set_removed(&directory);
                 Ok(())
             }
-            (None, Some(target)) => to.parent.remove_content(&turn, to_name, target).await,
+            (None, Some(target)) => names::remove_content(&to.parent, &turn, to_name, target).await,
             (None, None) => Ok(()),
         };
         if is_directory {
             shared.transactional.moves.set(shared.transactional.moves.get() + 1);
         }
-        from.parent.move_open(from_name, &to.parent, to_name);
+        names::move_open(&from.parent, from_name, &to.parent, to_name);
         return cleared.map(|()| true);
     }
 }
@@ -146,7 +133,7 @@ async fn check_replaceable<T: Store>(
         (false, false) => Ok(None),
         (true, true) => {
             let directory = to.parent.child(name, target)?;
-            directory.check_empty(epoch, name).await?;
+            names::check_empty(&directory, epoch, name).await?;
             Ok(Some(directory))
         }
     }

@@ -1,0 +1,129 @@
+//! Changes the attributes of an entry, and the size of its file, in one transaction.
+
+use std::rc::Rc;
+
+use bumpalo::Bump;
+use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Document};
+use daos_types::{Epoch, ObjectId};
+
+use crate::{
+    Changes, FileType, FsError,
+    directory::Place,
+    format::{
+        folder::{OWN_DKEY, Touch, alive},
+        inode::{ALL, akeys_without_data, records_of},
+        layout::akey,
+        shrinking::shrunk,
+    },
+    fs::{Shared, Store},
+    timed::{attempts::Attempts, cuts, transaction::Transaction},
+};
+
+use crate::timed::is_outdated;
+
+/// A time of modification that is so close to the time of its call stands for the present.
+const PRESENT_NS: u64 = 1_000_000_000;
+
+/// Changes attributes of the inode that a place leads to, the size of a file among them, at the time `now`.
+pub(crate) async fn change<T: Store>(
+    shared: &Shared<T>,
+    place: &Place<T>,
+    object: Option<ObjectId>,
+    changes: &Changes,
+    now: u64,
+) -> Result<(), FsError> {
+    // Only a cut changes the first block.
+    let akeys =
+        if changes.size.is_some() || !changes.xattrs.is_empty() { &ALL } else { akeys_without_data() };
+    let is_cut = changes.size.is_some() && *changes == Changes { size: changes.size, ..Changes::default() };
+    // The cut of a marked file reads the entry, so that nobody counts as its sole writer any more.
+    let mut remembered = object
+        .and_then(|object| shared.opened(object)?.remembered.entry())
+        .filter(|entry| is_cut && !entry.inode.is_being_written());
+    let (mut attempts, mut is_first) = (Attempts::default(), true);
+    loop {
+        let is_remembered = remembered.is_some();
+        let entry = match remembered.take() {
+            Some(entry) => entry,
+            None => Rc::new(shared.read_existing(place, object, Epoch::MAX, akeys).await?),
+        };
+        let before = match entry.inode.is_being_written() && changes.size.is_none() {
+            true => Box::pin(shared.with_time_of_writes(&entry.inode)).await?,
+            false => entry.inode.clone(),
+        };
+        let after = changes.applied(&place.dkey, &before, now)?;
+        let mut fields = after.fields_unlike(&entry.inode);
+        let (mut same, arena) = (vec![akey::OBJECT, akey::FLAGS, akey::EXTRA], Bump::new());
+        same.extend(if is_remembered { &[akey::CTIME, akey::DATA][..] } else { &[] });
+        // The version of the content is taken from it.
+        same.extend(
+            (changes.modified.is_some() || before.modified != entry.inode.modified).then_some(akey::MTIME),
+        );
+        if let Some(xattrs) = changes.xattrs_applied(&place.dkey, entry.stored.xattrs())? {
+            same.push(akey::XATTRS);
+            fields.push((akey::XATTRS, xattrs));
+        }
+        if let Some(size) = changes.size {
+            same.push(akey::SIZE);
+            if let Some(first) =
+                entry.stored.first().get(..size as usize).filter(|first| *first != entry.stored.first())
+            {
+                same.push(akey::DATA);
+                fields.push((akey::DATA, first.to_vec()));
+            }
+        }
+        let mut transaction = Transaction::new(&arena);
+        let (same, written) = entry.stored.change(&same, &records_of(&fields));
+        if let Some(akeys) = shrunk([entry.stored.first(), entry.stored.xattrs()], &written.records()) {
+            transaction.add(&entry.at.step_to_clear(akeys)?);
+        }
+        transaction.at(&entry.at, same, Change::Set(&written.records()))?;
+        if let Some(size) = changes.size.filter(|_| entry.has_array(shared)) {
+            shared.opened(after.object).inspect(|open| open.forget_size());
+            let array = Array::open(&shared.targets, after.object)?;
+            let beyond = size.max(shared.first_block())..ARRAY_BYTES_MAX;
+            let narrow = match std::mem::take(&mut is_first) && !entry.inode.is_being_written() {
+                true => array.steps_to_punch_narrow(beyond.clone(), entry.inode.size).await?,
+                false => None,
+            };
+            let steps = match narrow {
+                None => cuts::steps_to_cut(shared, &array, &entry, beyond, &mut attempts).await?,
+                narrow => narrow,
+            };
+            let Some(steps) = steps else { continue };
+            steps.iter().for_each(|step| transaction.add(step));
+        }
+        shared.step_to_yield(after.object)?.iter().for_each(|step| transaction.add(step));
+        if after.file_type == FileType::Directory && changes.accessed.or(changes.modified).is_some() {
+            // A directory's own times count before those of its entry.
+            let mut times = vec![(akey::CTIME, after.changed.to_le_bytes().to_vec())];
+            times.extend(changes.accessed.map(|_| (akey::ATIME, after.accessed.to_le_bytes().to_vec())));
+            let touch = Touch { modified: after.modified, changed: after.changed };
+            times.extend(changes.modified.map(|_| (akey::MTIME, touch.record())));
+            let own = Document::open(&shared.targets, after.object)?;
+            transaction.add(&own.step(OWN_DKEY, alive(), Change::Set(&records_of(&times)))?);
+        }
+        match transaction.commit(&shared.targets).await {
+            Ok(()) => {
+                if let Some(open) = shared.opened(after.object) {
+                    // A read may have seen the old size meanwhile.
+                    changes.size.inspect(|_| open.forget_size());
+                    open.remembered.forget();
+                    open.remembered.note_written(is_cut.then(|| entry.after(&written.records())).flatten());
+                    changes.modified.inspect(|_| open.is_unchanged());
+                }
+                // The cut counts as the newest write of a marked file, so a chosen time is set again after it.
+                if after.is_being_written()
+                    && changes.size.is_some()
+                    && after.modified.abs_diff(now) > PRESENT_NS
+                {
+                    let time = Changes { modified: changes.modified, ..Changes::default() };
+                    return Box::pin(change(shared, place, Some(after.object), &time, now)).await;
+                }
+                return Ok(());
+            }
+            Err(error) if is_outdated(&error) => attempts.note_refusal(&place.dkey, &transaction, &error)?,
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
