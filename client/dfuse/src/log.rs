@@ -2,7 +2,7 @@
 
 use std::{env, os::unix::net::UnixDatagram, process};
 
-use crate::background;
+use crate::process::background;
 
 /// Names another socket than that of the system's log, for tests.
 const SOCKET: &str = "DFUSE_LOG_SOCKET";

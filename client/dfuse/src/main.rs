@@ -1,8 +1,10 @@
 //! `dfuse`: mounts the files of a container, for programs that know nothing of it.
 //!
+//! [`fuse`] speaks the protocol. [`calls`] answers requests from the [`state`] of the mount. [`process`] starts, replaces and ends it.
+//!
 //! # Invariants
 //!
-//! * The process that is started is the [`keeper`]. Its child, the server, does the work, and can be replaced under the mount.
+//! * The process that is started is the [`keeper`](process::keeper). Its child, the server, does the work, and can be replaced under the mount.
 //! * One thread of the server runs the client all the time, and reads and answers the kernel's requests. It never blocks in the kernel.
 //!   Data threads only move bytes for it.
 //! * What a call has acknowledged is on media, unless the mount has `--write-back`. The NFS server gets what it takes for stable.
@@ -12,59 +14,21 @@
 
 #![forbid(unsafe_code)]
 
-mod access_times;
-mod addresses;
-mod answers;
-mod appends;
-mod arguments;
-mod attributes;
-mod background;
-mod callers;
 mod calls;
-mod census;
-mod data;
-mod ending;
 mod errors;
-mod exports;
-mod files;
-mod flags;
 mod fuse;
-mod handles;
-mod handover;
-mod homes;
-mod keeper;
-mod kernel;
-mod listing;
-mod locks;
 mod log;
-mod making;
-mod mapped_writes;
-mod mappings;
-mod names;
-mod nfs;
-mod nodes;
-mod orders;
-mod originals;
-mod pages;
-mod past;
-mod privileges;
-mod quotas;
-mod relay;
-mod remount;
-mod run;
-mod session;
-mod sizes;
-mod space;
-mod tree;
-mod trust;
-mod upgrade;
-mod xattrs;
+mod process;
+mod state;
 
 use std::process::ExitCode;
 
 use daos_program::output::{finish, parse};
 
-use crate::{arguments::Dfuse, log::warn};
+use crate::{
+    log::warn,
+    process::{arguments::Dfuse, background, keeper, remount, run, upgrade},
+};
 
 fn main() -> ExitCode {
     let arguments: Dfuse = match parse("dfuse") {

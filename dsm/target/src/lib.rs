@@ -83,12 +83,10 @@ pub use hooks::{
     uses::{Caps, Chore, OpenFileLimits, OpenVpool, Reservation, UseHost, UseModule, UseTable, Uses},
 };
 pub use hosting::{Host, HostSetup, Orders, StartHost, start};
-pub use object::in_use::UNSTORED_END;
-pub use object::{Failed, UNSETTLED_WIDTH, check_awaited};
+pub use object::{Failed, UNSETTLED_WIDTH, check_awaited, in_use::UNSTORED_END};
 pub use orders::{counts::OrderCounts, peers::Peers};
 pub use shared::Ask;
 pub use space::aging::AgingUsage;
-pub use transaction::unread::{REARMED_MARK, UNNOTICED_READER};
 pub use usage::TargetUsage;
 
 /// What a client is told that wants something of a pool whose share was lost with an engine.

@@ -40,7 +40,7 @@ pub(super) struct TargetPool<E: Env> {
     pub accounts: Rc<RefCell<Accounts>>,
     pub settling: Rc<Settling>,
     pub margin: Rc<SpaceMargin>,
-    pub users: UseTable,
+    pub users: Rc<dyn UseTable>,
     pub transactions: Rc<Transactions>,
     pub gate: Option<Rc<dyn Gate<E>>>,
     pub tended: Option<Tended>,

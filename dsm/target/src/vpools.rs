@@ -157,7 +157,7 @@ impl<E: Env> Target<E> {
         &self,
         uuid: Uuid,
         vpool: Pool<E>,
-        users: UseTable,
+        users: Rc<dyn UseTable>,
         (transactions, records, margin): (Transactions, Vec<GateRecord>, u64),
     ) -> Result<(), Refusal> {
         vpool.allow_claims();
@@ -178,6 +178,7 @@ impl<E: Env> Target<E> {
             users,
             transactions,
         };
+        pool.users.clone().serve(uuid);
         self.pools.suspended.borrow_mut().remove(&uuid);
         self.pools.open.borrow_mut().insert(uuid, pool);
         self.scrubber.pools_changed();

@@ -33,6 +33,12 @@ impl<T: Store> Read<T> {
             && (self.inode.is_being_written() || self.inode.size > shared.first_block())
     }
 
+    /// The entry that this client has written at `at`, with these records `beside` those of the inode.
+    pub(crate) fn written(form: Form, at: Place<T>, inode: &Inode, beside: &[Record<'_>]) -> Self {
+        let stored = Stored::written(form, &[&inode.encode().records()[..], beside].concat());
+        Self { inode: inode.clone(), stored, at, pointer: None }
+    }
+
     /// The same entry after these records were written.
     pub(crate) fn after(&self, written: &[Record<'_>]) -> Option<Self> {
         let stored = self.stored.after(written);

@@ -14,7 +14,7 @@ use crate::{
     Changes, Directory, FileType, FsError, Inode, Kind, SetAttributes,
     directory::{Place, attributes, entry::Read, stat},
     error::shown,
-    format::{inode::akeys_without_data, layout::FileOptions, stored::Stored},
+    format::{inode::akeys_without_data, layout::FileOptions},
     fs::{Shared, Store, weak_map::WeakMap},
     namespace::in_namespace,
     timed::{
@@ -176,8 +176,7 @@ impl<T: Store> File<T> {
         let file = Self::made(shared, at.clone(), inode, in_use)?;
         // A file that is complete when it is made has no use, and is seldom changed.
         if file.0.tracker.is_protected() {
-            let stored = Stored::written(shared.form(), &[&inode.encode().records()[..], beside].concat());
-            file.0.remembered.note_made(Read { inode: inode.clone(), stored, at, pointer: None });
+            file.0.remembered.note_made(Read::written(shared.form(), at, inode, beside));
         }
         Ok(file)
     }

@@ -9,7 +9,7 @@ use daos_xstream::{Clock, Env, Time, both, boxed};
 use super::{
     Inner, Mount, Node, Seen,
     lookup::Known,
-    node::{Cached, Estimate, Own},
+    node::{Cached, Contents, Estimate, Own},
     room::{Way, room_beside_inode},
     storing::Reach,
 };
@@ -38,6 +38,8 @@ const XATTR_HEADER_BYTES: usize = 16;
 pub(super) struct Through<'a, E: Env> {
     inner: &'a Inner<E>,
     node: &'a Node<E>,
+    /// The stored entry and its lease, if they were cached when the change began.
+    before: Option<(Contents, Rc<Lease>)>,
 }
 
 impl<E: Env> Drop for Through<'_, E> {
@@ -97,24 +99,48 @@ impl<E: Env> Inner<E> {
         node: &'a Node<E>,
     ) -> (Through<'a, E>, Result<(), FsError>) {
         node.0.changing.update(|count| count + 1);
-        let through = Through { inner: self, node };
+        let mut through = Through { inner: self, node, before: None };
         self.store(node, Reach::Final).await;
         let used = self.young.begin_use(node).await;
-        node.0.cached.take();
+        let is_exact = |cached: &Cached| {
+            cached.lease.allows(Mode::Read, self.now()) && cached.stored.as_ref() == Some(&cached.now)
+        };
+        through.before = node.0.cached.take().filter(is_exact).map(|cached| (cached.now, cached.lease));
         node.0.folder.iter().for_each(|folder| drop(folder.own.take()));
         (through, used)
     }
 
     async fn change_through(self: &Rc<Self>, node: &Node<E>, changes: &Changes) -> Result<(), FsError> {
-        let _through = self.through(node).await?;
+        let mut through = self.through(node).await?;
         node.0.data.estimate.take();
-        let at = node.0.at.borrow().clone();
-        match node.handle() {
-            Some(file) => file.apply(changes).await,
-            None => {
-                attributes::change(&self.shared, &at, Some(node.object()), changes, self.shared.now()).await
-            }
+        let (at, stamp) = (node.0.at.borrow().clone(), self.leases.stamp());
+        let (before, lease) = through.before.take().filter(|_| node.0.folder.is_none()).unzip();
+        let known = before.map(|before| before.to_read(self.shared.form(), at.clone()));
+        let change = async |known| {
+            attributes::change_known(
+                &self.shared,
+                (&at, Some(node.object())),
+                known,
+                changes,
+                self.shared.now(),
+            )
+            .await
+        };
+        let after = match (known, node.handle()) {
+            (None, Some(file)) => return file.apply(changes).await,
+            (known, file) => match (change(known).await, file) {
+                // Its lease has ended, and another client has moved it.
+                (Err(FsError::NotFound(_)), Some(file)) => return file.apply(changes).await,
+                (after, _) => after?,
+            },
+        };
+        // No other client has changed the entry under the lease, and no other call of this mount has overlapped this one.
+        let is_alone = node.0.changing.get() == 1 && node.0.changed_at.get() < stamp;
+        if let Some((after, lease)) = after.zip(lease.filter(|lease| is_alone && lease.is_held_since(stamp)))
+        {
+            node.0.cached.replace(Some(Cached::new(lease, Contents::of(&after), true)));
         }
+        Ok(())
     }
 
     /// Tries to become that. The caller acts on the answer before it waits for anything.

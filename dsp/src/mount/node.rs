@@ -15,10 +15,13 @@ use daos_xstream::{Env, Time, sync::Semaphore};
 use super::{gathered::Gathered, read_ahead::ReadAhead};
 use crate::{
     Changes, Directory, File, FsError, Inode,
-    directory::{Place, entry::Read},
+    directory::{Place, entry::Read, making::beside},
     error::shown,
     file::state::Writing,
-    format::folder::{OwnTimes, Touch},
+    format::{
+        folder::{OwnTimes, Touch},
+        stored::Form,
+    },
     lease::{Lease, Mode},
 };
 
@@ -53,9 +56,25 @@ impl Contents {
             xattrs: Bytes::copy_from_slice(xattrs),
         }
     }
+
+    /// The same as the library would read it at `at`.
+    pub(super) fn to_read<E: Env>(&self, form: Form, at: Place<Container<E>>) -> Read<Container<E>> {
+        Read::written(form, at, &self.inode, &beside(&self.inode, &self.first, &self.xattrs))
+    }
+
+    /// Changes the first block.
+    pub(super) fn write_first(&mut self, offset: u64, head: &[u8]) {
+        if !head.is_empty() {
+            let (mut first, end) = (Vec::from(std::mem::take(&mut self.first)), offset as usize + head.len());
+            first.resize(first.len().max(end), 0);
+            first[offset as usize..end].copy_from_slice(head);
+            self.first = Bytes::from(first);
+        }
+    }
 }
 
 /// An inode under a lease. No other client is writing its file.
+#[derive(Clone)]
 pub(super) struct Cached {
     pub(super) lease: Rc<Lease>,
     /// What programs see. It never has the mark of a file that is being written.
@@ -426,18 +445,5 @@ impl<E: Env> Node<E> {
     /// The library's handle of an open file.
     pub(super) fn open_handle(&self) -> Result<File<Container<E>>, FsError> {
         self.handle().ok_or_else(|| FsError::Invalid("the file is not open".to_owned()))
-    }
-
-    /// Changes the cached first block.
-    pub(super) fn write_first(&self, offset: u64, head: &[u8]) {
-        self.with_cached(|cached| {
-            if !head.is_empty() {
-                let (mut first, end) =
-                    (Vec::from(std::mem::take(&mut cached.now.first)), offset as usize + head.len());
-                first.resize(first.len().max(end), 0);
-                first[offset as usize..end].copy_from_slice(head);
-                cached.now.first = Bytes::from(first);
-            }
-        });
     }
 }

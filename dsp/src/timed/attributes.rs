@@ -8,7 +8,7 @@ use daos_types::{Epoch, ObjectId};
 
 use crate::{
     Changes, FileType, FsError,
-    directory::Place,
+    directory::{Place, entry::Read},
     format::{
         folder::{OWN_DKEY, Touch, alive},
         inode::{ALL, akeys_without_data, records_of},
@@ -16,10 +16,8 @@ use crate::{
         shrinking::shrunk,
     },
     fs::{Shared, Store},
-    timed::{attempts::Attempts, cuts, transaction::Transaction},
+    timed::{attempts::Attempts, cuts, is_outdated, transaction::Transaction},
 };
-
-use crate::timed::is_outdated;
 
 /// A time of modification that is so close to the time of its call stands for the present.
 const PRESENT_NS: u64 = 1_000_000_000;
@@ -32,14 +30,26 @@ pub(crate) async fn change<T: Store>(
     changes: &Changes,
     now: u64,
 ) -> Result<(), FsError> {
+    change_known(shared, (place, object), None, changes, now).await.map(drop)
+}
+
+/// Like [`change`], but builds on the `known` records of an unmarked entry without reading them. If they were right, it returns the new ones.
+pub(crate) async fn change_known<T: Store>(
+    shared: &Shared<T>,
+    (place, object): (&Place<T>, Option<ObjectId>),
+    known: Option<Read<T>>,
+    changes: &Changes,
+    now: u64,
+) -> Result<Option<Read<T>>, FsError> {
     // Only a cut changes the first block.
     let akeys =
         if changes.size.is_some() || !changes.xattrs.is_empty() { &ALL } else { akeys_without_data() };
     let is_cut = changes.size.is_some() && *changes == Changes { size: changes.size, ..Changes::default() };
     // The cut of a marked file reads the entry, so that nobody counts as its sole writer any more.
-    let mut remembered = object
-        .and_then(|object| shared.opened(object)?.remembered.entry())
-        .filter(|entry| is_cut && !entry.inode.is_being_written());
+    let of_handle = || shared.opened(object.filter(|_| is_cut)?)?.remembered.entry();
+    let is_known = known.is_some();
+    let mut remembered =
+        known.map(Rc::new).or_else(of_handle).filter(|entry| !entry.inode.is_being_written());
     let (mut attempts, mut is_first) = (Attempts::default(), true);
     loop {
         let is_remembered = remembered.is_some();
@@ -54,7 +64,8 @@ pub(crate) async fn change<T: Store>(
         let after = changes.applied(&place.dkey, &before, now)?;
         let mut fields = after.fields_unlike(&entry.inode);
         let (mut same, arena) = (vec![akey::OBJECT, akey::FLAGS, akey::EXTRA], Bump::new());
-        same.extend(if is_remembered { &[akey::CTIME, akey::DATA][..] } else { &[] });
+        same.extend(is_remembered.then_some(akey::CTIME));
+        same.extend((is_remembered && changes.size.is_some()).then_some(akey::DATA));
         // The version of the content is taken from it.
         same.extend(
             (changes.modified.is_some() || before.modified != entry.inode.modified).then_some(akey::MTIME),
@@ -118,9 +129,11 @@ pub(crate) async fn change<T: Store>(
                     && after.modified.abs_diff(now) > PRESENT_NS
                 {
                     let time = Changes { modified: changes.modified, ..Changes::default() };
-                    return Box::pin(change(shared, place, Some(after.object), &time, now)).await;
+                    return Box::pin(change(shared, place, Some(after.object), &time, now))
+                        .await
+                        .map(|()| None);
                 }
-                return Ok(());
+                return Ok((is_known && is_remembered).then(|| entry.after(&written.records())).flatten());
             }
             Err(error) if is_outdated(&error) => attempts.note_refusal(&place.dkey, &transaction, &error)?,
             Err(error) => return Err(error.into()),

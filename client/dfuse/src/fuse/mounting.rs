@@ -2,8 +2,12 @@
 
 use std::{
     ffi::CString,
-    fs::{self, File},
-    io::{self, IoSliceMut},
+    fs::{
+        File, {self},
+    },
+    io::{
+        IoSliceMut, {self},
+    },
     mem::MaybeUninit,
     os::{
         fd::{AsFd, AsRawFd, OwnedFd},

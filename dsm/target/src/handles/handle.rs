@@ -7,19 +7,20 @@ use daos_dsm::{
     rpc::{control::ContainerKind, target::HandleInfo},
 };
 use daos_dsm_base::refusal::Refusal;
-use daos_types::{Cookie, Epoch, EpochRange, ObjectId};
+use daos_types::{Cookie, Epoch, EpochRange};
 use daos_vos::Container;
 use daos_xstream::{Env, PeerId, Time, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
-    STOPPING,
+    STOPPING, UseTable,
     fair::{Meter, Tenant},
     object::{Staging, settling::Settling},
     shared::Traffic,
     space::{allowance::Allowance, margin::SpaceMargin},
     transaction::Transactions,
 };
+use std::rc::Weak;
 
 /// A container handle, as the target knows it.
 pub struct Handle<E: Env> {
@@ -47,6 +48,8 @@ pub struct Handle<E: Env> {
     pub(crate) settling: Rc<Settling>,
     /// Those of its vpool.
     pub(crate) transactions: Rc<Transactions>,
+    /// What the module of uses keeps for its vpool.
+    pub(crate) table: Weak<dyn UseTable>,
     /// What the target may still take for the container.
     pub(crate) allowance: Rc<Allowance>,
     /// What its vpool keeps free for credits.
@@ -77,7 +80,7 @@ impl<E: Env> Handle<E> {
         info: &HandleInfo,
         container: Container<E>,
         (traffic, meter, tenant): (Traffic, Rc<Meter>, Rc<Tenant<E>>),
-        (settling, transactions): (Rc<Settling>, Rc<Transactions>),
+        (settling, transactions, table): (Rc<Settling>, Rc<Transactions>, Weak<dyn UseTable>),
         map_version: Rc<Cell<u32>>,
         (allowance, margin): (Rc<Allowance>, Rc<SpaceMargin>),
     ) -> Self {
@@ -96,6 +99,7 @@ impl<E: Env> Handle<E> {
             margin,
             settling,
             transactions,
+            table,
             staging: Staging::default(),
             holds: Cell::new(info.holds),
             flushed: Cell::new(info.flushed),
@@ -112,11 +116,6 @@ impl<E: Env> Handle<E> {
     /// The container.
     pub fn container_uuid(&self) -> Uuid {
         self.container_uuid
-    }
-
-    /// To be called in the step that begins a use of an array.
-    pub fn note_use(&self, array: ObjectId) {
-        self.transactions.unread.disarm_array(self.container_uuid, array);
     }
 
     /// Counts bytes that a fetch has found.

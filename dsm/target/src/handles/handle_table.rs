@@ -173,7 +173,7 @@ impl<E: Env> Target<E> {
             info,
             container,
             (self.shared.traffic.clone(), meter, self.shared.shares.tenant_of(info)),
-            (settling, transactions),
+            (settling, transactions, self.pools.table(info.pool)?),
             map_version,
             (allowance, self.pools.margin(info.pool)?),
         ));

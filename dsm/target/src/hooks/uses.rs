@@ -8,7 +8,6 @@
 //! * The module hears of a change in the step that makes it.
 
 use std::{
-    any::Any,
     pin::Pin,
     rc::{Rc, Weak},
 };
@@ -24,7 +23,7 @@ use daos_xstream::{Env, join_all, rpc::Status};
 use uuid::Uuid;
 
 use crate::{
-    Failed, Handle, Peers, Target,
+    Access, Failed, Gate, Handle, Peers, Target,
     handles::handle_table::HandleTable,
     hosting::lease::Lease,
     misunderstood,
@@ -33,6 +32,8 @@ use crate::{
     transaction::{Transactions, holds::hold_key},
     vpool_table::VpoolTable,
 };
+use daos_dsm::rpc::object::{Granted, Open};
+use std::any::Any;
 
 /// The most of one resource that may be held on one target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +64,15 @@ impl Default for OpenFileLimits {
     }
 }
 
-/// What the module keeps in memory for one vpool.
-pub type UseTable = Rc<dyn Any>;
+/// What the module keeps in memory for one opening of a vpool. It ends when that is closed.
+pub trait UseTable {
+    /// The vpool of this pool has opened.
+    fn serve(self: Rc<Self>, pool: Uuid);
+
+    /// Records of a document are read in this step.
+    fn before_read(&self, container: Uuid, request: &ObjectRequest<'_>);
+}
+
 /// Room for notes, until this is dropped.
 pub type Reservation = Box<dyn Any>;
 /// Work of the module that may wait.
@@ -84,10 +92,10 @@ pub struct UseModule<E: Env> {
 /// What the module does for one target. `at` is a pool and a container.
 pub trait Uses<E: Env> {
     /// The table of a new vpool.
-    fn new_table(&self) -> UseTable;
+    fn new_table(&self) -> Rc<dyn UseTable>;
 
     /// The table of a vpool that is being opened.
-    fn load<'a>(&'a self, vpool: &'a Pool<E>) -> Chore<'a, Result<UseTable, Error>>;
+    fn load<'a>(&'a self, vpool: &'a Pool<E>) -> Chore<'a, Result<Rc<dyn UseTable>, Error>>;
 
     /// Stores uses in the background, for ever.
     fn run(self: Rc<Self>) -> Chore<'static, ()>;
@@ -119,11 +127,20 @@ pub trait Uses<E: Env> {
     /// The regular file that an entry with these akeys and values names.
     fn file_of<'a>(&self, entry: &mut dyn Iterator<Item = (&'a [u8], &'a [u8])>) -> Option<FileOfEntry>;
 
-    /// Begins a use of `object` if it can, unless the handle has a use of this number. Returns the object of that use.
-    fn open(&self, handle: &Handle<E>, user: u64, object: Option<ObjectId>) -> Option<ObjectId>;
+    /// Begins the use and gives the promise that a read of an entry asks for, as far as that is possible.
+    fn grant(
+        &self,
+        handle: &Handle<E>,
+        access: &Access<'_>,
+        open: Open,
+        file: Option<FileOfEntry>,
+    ) -> Granted;
 
     /// Refuses a change that the uses of its object forbid.
     fn check(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>, leaves_note: bool) -> Result<(), Failed>;
+
+    /// Checks the flags of a part whose other conditions hold.
+    fn check_last(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>) -> Result<(), Refusal>;
 
     /// Begins and stores the uses of a transaction's [writers](TransactPart::writers), ahead of it in the log. They stay if it is refused.
     fn store_writers(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Failed>;
@@ -143,7 +160,7 @@ pub trait Uses<E: Env> {
     /// These parts of a transaction were made, and their notes stored.
     fn made(&self, at: (Uuid, Uuid), parts: &[TransactPart<'_>]);
 
-    /// Begins and ends the uses of a transaction that was made: now if it `is_new`, or else before.
+    /// Follows the flags of a transaction that was made within one vpool, and begins and ends its uses: now if it `is_new`, or else before.
     fn change_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>], is_new: bool);
 }
 
@@ -193,9 +210,19 @@ impl<E: Env> UseHost<E> {
         self.pools.uuids()
     }
 
-    /// The table of a pool that is open here.
-    pub fn table(&self, pool: Uuid) -> Option<UseTable> {
-        self.pools.open.borrow().get(&pool).map(|pool| pool.users.clone())
+    /// Whether the vpool of a pool is open here.
+    pub fn is_open(&self, pool: Uuid) -> bool {
+        self.pools.open.borrow().contains_key(&pool)
+    }
+
+    /// The number of this target's vpool in a pool.
+    pub fn ordinal(&self, pool: Uuid) -> Option<u32> {
+        Some(self.target.upgrade()?.siblings.ordinal(pool))
+    }
+
+    /// The gate of a pool's vpool.
+    pub fn gate(&self, pool: Uuid) -> Option<Rc<dyn Gate<E>>> {
+        self.pools.gate(pool)
     }
 
     /// The store of a pool.
@@ -279,5 +306,12 @@ impl<E: Env> UseHost<E> {
             outcome?;
         }
         Ok(())
+    }
+}
+
+impl<E: Env> VpoolTable<E> {
+    pub fn table(&self, pool: Uuid) -> Result<Weak<dyn UseTable>, Refusal> {
+        let table = self.open.borrow().get(&pool).map(|pool| Rc::downgrade(&pool.users));
+        table.ok_or_else(|| self.absence(pool))
     }
 }

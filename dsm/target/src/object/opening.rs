@@ -1,4 +1,4 @@
-//! Requests that [open](Open) a file by its entry.
+//! Reads of an entry that also [open](Open) the object that it names. The [module](crate::hooks::uses) says which that is, and what is granted.
 //!
 //! # Invariants
 //!
@@ -10,7 +10,7 @@ use std::rc::Rc;
 use daos_dsm::{
     access::Capabilities,
     rpc::{
-        object::{FetchHeader, FetchedRecord, FileOfEntry, Granted, ObjectRequest, Open, Outcome, Procedure},
+        object::{FetchHeader, FetchedRecord, Granted, ObjectRequest, Open, Outcome, Procedure},
         object_procedure,
     },
 };
@@ -86,11 +86,8 @@ impl<E: Env> ObjectService<E> {
         };
         let waiting =
             |responder| Waiting { procedure: object_procedure::OPEN, body: body.to_vec(), responder };
-        if !self
-            .target
-            .pools
-            .admits(handle.pool, &access_of(handle.container_uuid, handle.uuid, &request, false))
-        {
+        let access = access_of(handle.container_uuid, handle.uuid, &request, false);
+        if !self.target.pools.admits(handle.pool, &access) {
             return self.wait_at_gate(handle.clone(), waiting(responder));
         }
         let fixed = size_of::<FetchHeader>() + request.record_count() * size_of::<FetchedRecord>();
@@ -119,7 +116,7 @@ impl<E: Env> ObjectService<E> {
                 return self.wait_for(handle.clone(), keys, waiting(responder));
             }
         }
-        let granted = self.grant(handle, &request, open, file).to_bytes();
+        let granted = self.target.uses.grant(handle, &access, open, file).to_bytes();
         let responder = Reading::of_records(handle, &request, responder);
         if entry.records.len() < request.record_count() {
             return responder.reply(&[&granted]);
@@ -138,24 +135,5 @@ impl<E: Env> ObjectService<E> {
         check_permitted(handle, responder, Capabilities::READ)?;
         unless_transactional(handle)?;
         Ok(Open::parse(body)?)
-    }
-
-    /// Begins the use and gives the promise, as far as that is possible.
-    fn grant(
-        &self,
-        handle: &Handle<E>,
-        request: &ObjectRequest<'_>,
-        open: Open,
-        file: Option<FileOfEntry>,
-    ) -> Granted {
-        let is_home = |file: &FileOfEntry| file.home == Some(self.target.siblings.ordinal(handle.pool));
-        let used = match open.begins {
-            true => self.target.uses.open(handle, open.user, file.filter(is_home).map(|file| file.object)),
-            false => None,
-        };
-        let access = access_of(handle.container_uuid, handle.uuid, request, false);
-        let is_promised = file.is_some_and(|file| !open.begins || used == Some(file.object))
-            && self.target.pools.gate(handle.pool).is_some_and(|gate| gate.promise(&access, open));
-        Granted { used, is_promised }
     }
 }

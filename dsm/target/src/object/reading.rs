@@ -8,7 +8,6 @@ use daos_vos::{Pool, Sealed};
 use daos_xstream::{Bug, Class, Env, Spawn, rpc::Responder};
 
 use super::{Handle, settling::Part};
-use crate::transaction::unread::UNNOTICED_READER;
 
 /// The right to answer a read. In a timed container the answer leaves once every change that it may rest on is on media.
 pub(super) struct Reading<E: Env> {
@@ -42,9 +41,9 @@ impl<E: Env> Reading<E> {
     pub fn of_records(handle: &Handle<E>, request: &ObjectRequest<'_>, responder: Responder<E>) -> Self {
         let (container, object) = (handle.container_uuid(), request.object());
         if object.object_type() == daos_types::ObjectType::Document
-            && !handle.container.pool().env().has_defect(UNNOTICED_READER)
+            && let Some(table) = handle.table.upgrade()
         {
-            handle.transactions.unread.disarm(container, request);
+            table.before_read(container, request);
         }
         let newest = || {
             let of_key = |key| handle.settling.newest(container, object, Part::Key(key));

@@ -108,10 +108,7 @@ impl<E: Env> Target<E> {
             Order::HistoryChanged { pool, container } => self.aging.age_again(pool, container),
             Order::Age { pool, container } => self.await_aging(self.aging.age_now(pool, container)).await?,
 
-            Order::ForgetNotes { pool, container } => {
-                self.uses.roll_back(pool, container).await?;
-                self.pools.transactions(pool)?.unread.disarm_all(container);
-            }
+            Order::ForgetNotes { pool, container } => self.uses.roll_back(pool, container).await?,
             Order::Discard { pool, container, cookie, range } => {
                 self.discard(pool, container, cookie, range).await?
             }

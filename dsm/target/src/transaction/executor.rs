@@ -35,7 +35,6 @@ use super::{
     holds::HoldKey,
     precedence::Precedence,
     tickets::{Ticket, Tickets},
-    unread::REARMED_MARK,
 };
 use crate::{
     Failed, Handle, Uses, check_awaited,
@@ -277,13 +276,7 @@ impl<E: Env> Executor<E> {
             }
             checked?;
             self.check_watch(container, &part.request)?;
-            if part.request.has(flags::UNREAD) {
-                self.pools.transactions(container.0)?.unread.check(container.1, &part.request)?;
-            }
-            if part.request.has(flags::ARMS) {
-                let transactions = self.pools.transactions(container.0)?;
-                transactions.unread.check_turn(container.1, &part.request, self.env.clock())?;
-            }
+            self.uses.check_last(container, &part.request)?;
         }
         for part in parts.iter().take_while(|_| !self.precedence.is_idle()) {
             if self.precedence.note_success(&access_of(container.1, handle, &part.request, true))
@@ -339,9 +332,6 @@ impl<E: Env> Executor<E> {
                 self.env.clock(),
             );
             self.uses.made(at, parts);
-        }
-        if turn == Turn::New || self.env.has_defect(REARMED_MARK) {
-            handle.transactions.unread.made(at.1, parts, self.env.clock());
         }
         self.uses.change_uses(handle, parts, turn == Turn::New);
         for ended in parts.iter().flat_map(TransactPart::ended_uses) {

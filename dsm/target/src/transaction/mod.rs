@@ -26,7 +26,7 @@ use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Either, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use self::{holds::Holds, participant::Promised, unread::Unread, watches::Watches};
+use self::{holds::Holds, participant::Promised, watches::Watches};
 use daos_dsm_base::recent::Recent;
 
 use super::{object::Scans, transaction::under_way::UnderWay};
@@ -39,7 +39,6 @@ pub mod participant;
 mod precedence;
 mod tickets;
 pub mod under_way;
-pub mod unread;
 pub mod watches;
 
 /// The phases follow each other in this order.
@@ -60,8 +59,6 @@ pub(super) struct Transactions {
     pub holds: Holds,
     /// What optimistic transactions have read.
     pub watches: Watches,
-    /// The entries of files whose writers may be alone.
-    pub unread: Unread,
     /// Reads that have outlasted an attempt.
     pub scans: Scans,
     /// Those that it has decided, by epoch.

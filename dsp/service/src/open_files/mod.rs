@@ -1,6 +1,8 @@
 //! Files that stay usable while others remove or move them: their [`users`], the [`notes`] left for those, and the [`ledger`] that limits both.
-//! Long appends take [`turns`].
+//! Long appends take [`turns`], and a writer is alone while its entry is [`unread`]. [`vpools`] has the tables of each.
 
+use daos_dsm::rpc::object::{Granted, Open, flags};
+use daos_dsm_target::Access;
 use std::{cell::OnceCell, rc::Rc};
 
 use daos_dsm::rpc::{
@@ -10,21 +12,24 @@ use daos_dsm::rpc::{
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_target::{Chore, Failed, Handle, Reservation, UseHost, UseModule, UseTable, Uses};
-use daos_types::{Epoch, ObjectId};
+use daos_types::Epoch;
 use daos_vos::{Batch, Error, Pool};
 use daos_xstream::{Defect, Env, sync::Semaphore};
 use uuid::Uuid;
 
-use self::{ledger::Ledger, table::Users};
+use self::{ledger::Ledger, table::Users, vpools::Vpools};
 
 mod ledger;
 mod notes;
 mod table;
 mod turns;
+mod unread;
 mod users;
+mod vpools;
 mod walks;
 
 pub use turns::UNTAKEN_TURN;
+pub use unread::{REARMED_MARK, UNNOTICED_READER};
 pub use walks::{EARLY_WIDTH_REMOVAL, NARROW_REMOVAL};
 
 /// A vpool opens without its stored notes. Files that were removed while open then keep their space for ever.
@@ -44,7 +49,13 @@ pub fn offer<E: Env>(env: &E) {
     let attach = move |host: UseHost<E>| -> Rc<dyn Uses<E>> {
         let ledger = Rc::clone(ledger.get_or_init(|| Ledger::new(host.limits())));
         let wide_removals = Semaphore::new(walks::WIDE_AT_ONCE);
-        Rc::new(OpenFiles { env: host.env().clone(), host: Rc::new(host), wide_removals, ledger })
+        Rc::new(OpenFiles {
+            env: host.env().clone(),
+            host: Rc::new(host),
+            wide_removals,
+            ledger,
+            vpools: Rc::default(),
+        })
     };
     env.locals().insert(Rc::new(UseModule { attach: Box::new(attach), put_note: notes::put_note }));
 }
@@ -57,15 +68,16 @@ struct OpenFiles<E: Env> {
     wide_removals: Rc<Semaphore>,
     /// That of the xstream.
     ledger: Rc<Ledger>,
+    vpools: Rc<Vpools>,
 }
 
 impl<E: Env> Uses<E> for OpenFiles<E> {
-    fn new_table(&self) -> UseTable {
-        Rc::new(Users::new(&self.ledger))
+    fn new_table(&self) -> Rc<dyn UseTable> {
+        self.new_tables(Users::new(&self.ledger))
     }
 
-    fn load<'a>(&'a self, vpool: &'a Pool<E>) -> Chore<'a, Result<UseTable, Error>> {
-        Box::pin(async move { Ok(Rc::new(Users::load(vpool, &self.ledger).await?) as UseTable) })
+    fn load<'a>(&'a self, vpool: &'a Pool<E>) -> Chore<'a, Result<Rc<dyn UseTable>, Error>> {
+        Box::pin(async move { Ok(self.new_tables(Users::load(vpool, &self.ledger).await?)) })
     }
 
     fn run(self: Rc<Self>) -> Chore<'static, ()> {
@@ -81,7 +93,10 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
     }
 
     fn roll_back(&self, pool: Uuid, container: Uuid) -> Chore<'_, Result<(), Refusal>> {
-        Box::pin(self.forget_notes(pool, container))
+        Box::pin(async move {
+            self.forget_notes(pool, container).await?;
+            self.tables_of(pool).map(|tables| tables.unread.disarm_all(container))
+        })
     }
 
     fn container_destroyed(&self, pool: Uuid, container: Uuid) {
@@ -112,8 +127,21 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
         daos_dsp_format::stored::file_of_entry(entry)
     }
 
-    fn open(&self, handle: &Handle<E>, user: u64, object: Option<ObjectId>) -> Option<ObjectId> {
-        self.open_object(handle, user, object)
+    fn grant(
+        &self,
+        handle: &Handle<E>,
+        access: &Access<'_>,
+        open: Open,
+        file: Option<FileOfEntry>,
+    ) -> Granted {
+        let is_home = |file: &FileOfEntry| file.home.is_some() && file.home == self.host.ordinal(handle.pool);
+        let used = match open.begins {
+            true => self.open_object(handle, open.user, file.filter(is_home).map(|file| file.object)),
+            false => None,
+        };
+        let is_promised = file.is_some_and(|file| !open.begins || used == Some(file.object))
+            && self.host.gate(handle.pool).is_some_and(|gate| gate.promise(access, open));
+        Granted { used, is_promised }
     }
 
     fn check(&self, at: (Uuid, Uuid), request: &ObjectRequest<'_>, leaves_note: bool) -> Result<(), Failed> {
@@ -122,6 +150,20 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
         }
         self.check_turn(at, request)?;
         self.check_unused(at, request)
+    }
+
+    fn check_last(
+        &self,
+        (pool, container): (Uuid, Uuid),
+        request: &ObjectRequest<'_>,
+    ) -> Result<(), Refusal> {
+        if request.has(flags::UNREAD) {
+            self.tables_of(pool)?.unread.check(container, request)?;
+        }
+        if request.has(flags::ARMS) {
+            self.tables_of(pool)?.unread.check_turn(container, request, self.env.clock())?;
+        }
+        Ok(())
     }
 
     fn store_writers(&self, handle: &Handle<E>, parts: &[TransactPart<'_>]) -> Result<(), Failed> {
@@ -158,6 +200,12 @@ impl<E: Env> Uses<E> for OpenFiles<E> {
     }
 
     fn change_uses(&self, handle: &Handle<E>, parts: &[TransactPart<'_>], is_new: bool) {
+        if (is_new || self.env.has_defect(REARMED_MARK))
+            && parts.iter().any(|part| part.request.has(flags::ARMS | flags::UNREAD))
+            && let Ok(tables) = self.tables_of(handle.pool)
+        {
+            tables.unread.made(handle.container_uuid(), parts, self.env.clock());
+        }
         for of in parts.iter().flat_map(TransactPart::uses) {
             // A call that is repeated may be about what others have removed since. Its user finds that out.
             let _ = self.begin_use(handle, of);

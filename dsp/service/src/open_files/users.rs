@@ -19,7 +19,6 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    rc::Rc,
     time::Duration,
 };
 
@@ -39,7 +38,7 @@ use super::{
     OVERTAKEN_OPEN, OpenFiles, UNNOTICED_USE, UNSTORED_NOTE, UNSTORED_WRITER,
     ledger::Resource,
     notes::put_note,
-    table::{InUse, Key, State, Users, Uses, put_use},
+    table::{InUse, Key, State, Uses, put_use},
 };
 
 /// A use is written down when it has lasted for one to two of these.
@@ -85,11 +84,6 @@ impl<E: Env> OpenFiles<E> {
             self.host.with_room(&vpool, pool, &forget).await?;
         }
         Ok(vpool.flush().await.map(drop)?)
-    }
-
-    pub(super) fn users_of(&self, pool: Uuid) -> Result<Rc<Users>, Refusal> {
-        let users = self.host.table(pool).map(|table| table.downcast().expect("this module has made it"));
-        users.ok_or_else(|| Refusal::new(Status::SHUTTING_DOWN, "the pool is being closed"))
     }
 
     /// The open pools whose tables are `wanted`.
@@ -189,7 +183,7 @@ impl<E: Env> OpenFiles<E> {
             state.young[1].push((handle.uuid, slot, of));
             self.identify(handle);
             if !self.env.has_defect(UNNOTICED_USE) {
-                handle.note_use(of.object);
+                self.tables_of(handle.pool)?.unread.disarm_array(handle.container_uuid(), of.object);
             }
         }
         Ok(users.told(&key))
@@ -226,7 +220,7 @@ impl<E: Env> OpenFiles<E> {
         }
     }
 
-    /// See [`Uses::open`](daos_dsm_target::Uses::open).
+    /// Begins a use of `object` if it can, unless the handle has a use of this number. Returns the object of that use.
     pub(super) fn open_object(
         &self,
         handle: &Handle<E>,

@@ -2,11 +2,10 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use daos_dsm_target::{REARMED_MARK, UNNOTICED_READER};
 use daos_dsp::{
     ASSUMED_END, Attributes, Changes, Edit, File, FileOptions, Kind, NewEntry, Opened, SetAttributes,
 };
-use daos_dsp_service::{UNNOTICED_USE, UNSTORED_WRITER};
+use daos_dsp_service::{REARMED_MARK, UNNOTICED_READER, UNNOTICED_USE, UNSTORED_WRITER};
 use daos_dsr::client::Container;
 use daos_xstream::{Class, Defect, Env, Spawn, join_all, race};
 use daos_xstream_sim::{Loss, SimEnv};

@@ -167,7 +167,7 @@ pub(super) async fn count_containers(
         Ok(container.close().await?)
     };
     meter.row("container: open, mount, read one file, close", touch).await?;
-    // The calls of `client/dfuse/src/space.rs`.
+    // The calls of `client/dfuse/src/state/space.rs`.
     let statfs = async |_| {
         container.handle().query_with_space().await?;
         if pool.handle().space(Duration::from_secs(1)).await?.is_none() {

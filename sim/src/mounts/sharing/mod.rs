@@ -11,9 +11,8 @@ use std::{
 };
 
 use daos_dsm_control::ServiceConfig;
-use daos_dsm_target::UNNOTICED_READER;
 use daos_dsp::{KEPT_MARK, OVERSTAYED_PROMISE};
-use daos_dsp_service::{BROKEN_PROMISE, NARROW_REMOVAL};
+use daos_dsp_service::{BROKEN_PROMISE, NARROW_REMOVAL, UNNOTICED_READER};
 use daos_types::ObjectId;
 use daos_xstream::{
     Bug,

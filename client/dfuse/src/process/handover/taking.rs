@@ -1,0 +1,111 @@
+//! The successor's steps.
+
+use std::{io, os::fd::OwnedFd, rc::Rc, time::Duration};
+
+use daos::{Bytes, Client, DaosError, Epoch};
+use daos_program::output::Failure;
+use daos_xstream::{Clock, Env, join_all, timeout};
+
+use super::{
+    image::{Image, ParkedImage, VERSION, ViewImage, damaged},
+    tables::{
+        Import, {self},
+    },
+};
+use crate::{
+    calls::{attributes, kernel::Kernel},
+    fuse::{Device, Features, Invalidator, Request},
+    process::{
+        arguments::Mount,
+        keeper::link::{Order, Report},
+        orders::{Orders, RELEASE},
+    },
+    state::{
+        nodes::ROOT,
+        parking::Parked,
+        session::{Session, View},
+        tree::Tree,
+    },
+};
+
+/// How long the engines have to show the file systems. Calls wait meanwhile.
+const MOUNTING_MAX: Duration = Duration::from_secs(3);
+
+/// Takes the mount over from the old server, and serves it whenever the client runs.
+pub fn take(client: &Client, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Kernel>, Failure> {
+    orders.report(&Report::Ready { release: RELEASE.to_owned(), versions: vec![VERSION] })?;
+    let (Order::Restore, descriptors) = orders.wait() else { return Err(damaged().into()) };
+    let [device, image] = <[OwnedFd; 2]>::try_from(descriptors).map_err(|_| damaged())?;
+    let (device, mut image) = (Device::new(device)?, Image::read(image)?);
+    let parked = |ParkedImage { request, is_interrupted, had_no_locks }| {
+        Ok(Parked { request: Request::new(Bytes::from(request))?, is_interrupted, had_no_locks })
+    };
+    let parked = image.parked.drain(..).map(parked).collect::<io::Result<Vec<_>>>()?;
+    let tree = restore(client, mount, &device, image)?;
+    // From here on nothing can fail, and nothing runs before the client does.
+    let kernel = Kernel::serve(device, Rc::new(tree))?;
+    orders.report(&Report::Restored)?;
+    let (Order::Go, _) = orders.wait() else { return Err(damaged().into()) };
+    orders.report(&Report::Serving)?;
+    kernel.run(parked);
+    let (tree, orders) = (kernel.tree.clone(), orders.clone());
+    super::claim(&kernel.tree, async move || {
+        let _ = orders.report(&Report::Claimed);
+        // So the root can be shown while no engine answers.
+        if let Ok(root) = tree.nodes.get(ROOT) {
+            let _ = attributes::stat_root(&tree, &root).await;
+        }
+    });
+    Ok(kernel)
+}
+
+fn restore(client: &Client, mount: &Mount, device: &Device, image: Image) -> Result<Tree, Failure> {
+    let settings = Mount { residents: image.residents, ..mount.clone() };
+    let clock = client.env().clock();
+    let opened =
+        timeout(clock, clock.now() + MOUNTING_MAX, open(client, &settings, &image.handles, &image.views));
+    let silence =
+        || Failure::new(110, "no engine answers the new program; dmg system check says what is wrong");
+    let (session, views) = client.block_on(opened).map_err(|_| silence())??;
+    let mut import = Import { views: Vec::new(), entries: Vec::new() };
+    for (view, image) in views.into_iter().zip(image.views) {
+        let (view, nodes) = match view {
+            Some(view) => (view.clone(), view.fs.adopt(image.mount)),
+            None => {
+                let lost = session.spare_view();
+                (lost.clone(), lost.fs.adopt_lost(image.mount))
+            }
+        };
+        import.views.push((view, nodes.map_err(DaosError::from)?));
+    }
+    let mut tree =
+        Tree::new(client.clone(), session, settings, Features(image.features), Invalidator::start(device)?);
+    tree.handovers = image.handovers + 1;
+    tree.has_lost_changes.set(image.has_lost_changes);
+    tree.exports.is_used.set(image.serves_handles);
+    tables::restore(&mut tree, import, image.tables)?;
+    Ok(tree)
+}
+
+/// Returns the session, and for each image its view. `None`: its handle was evicted, or its snapshot has gone.
+async fn open(
+    client: &Client,
+    settings: &Mount,
+    handles: &[u8],
+    views: &[ViewImage],
+) -> Result<(Session, Vec<Option<Rc<View>>>), Failure> {
+    let (top, others) = views.split_first().ok_or_else(damaged)?;
+    let writer = (!top.is_read_only).then_some(settings);
+    let session =
+        Session::inherit(client.container_from_bytes(handles)?, top.epoch.map(Epoch), writer).await?;
+    let snapshot = async |view: &ViewImage| {
+        let Some(epoch) = view.epoch.filter(|_| !view.is_lost) else { return Ok(None) };
+        match session.snapshot(Epoch(epoch)).await.map_err(Failure::from) {
+            Err(failure) if failure.is_gone => Ok(None),
+            opened => opened.map(Some),
+        }
+    };
+    let others = join_all(others.iter().map(snapshot)).await;
+    let views = [Ok(Some(session.top.clone()))].into_iter().chain(others).collect::<Result<_, _>>()?;
+    Ok((session, views))
+}

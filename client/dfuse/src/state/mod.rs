@@ -1,0 +1,21 @@
+//! What a mount keeps between requests. [`tree`] joins the parts. Nothing here sees a request under way.
+
+pub mod answers;
+pub mod callers;
+pub mod census;
+pub mod exports;
+pub mod files;
+pub mod handles;
+pub mod listing;
+pub mod locks;
+pub mod mappings;
+pub mod nfs;
+pub mod nodes;
+pub mod originals;
+pub mod pages;
+pub mod parking;
+pub mod quotas;
+pub mod session;
+pub mod sizes;
+pub mod space;
+pub mod tree;

@@ -1,0 +1,162 @@
+//! The state of a mount, which all requests share.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
+
+use daos::{Client, ClientEnv, fs::mount::Seen};
+use daos_program::output::Failure;
+use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time, sync::Semaphore};
+use serde_json::json;
+
+use crate::{
+    errors::Refused,
+    fuse::{Features, Invalidator},
+    log::warn,
+    process::{arguments::Mount, orders::RELEASE},
+    state::{
+        exports::Exports,
+        files::{OpenFile, Retries},
+        handles::Handles,
+        listing::Listing,
+        locks::Unlocks,
+        mappings::Transfers,
+        nfs::ServerThreads,
+        nodes::Nodes,
+        originals::Originals,
+        parking::Parking,
+        session::Session,
+    },
+};
+
+pub struct Tree {
+    pub env: ClientEnv,
+    pub settings: Mount,
+    pub features: Features,
+    pub invalidator: Invalidator,
+    pub nodes: Nodes,
+    pub exports: Exports,
+    pub nfs_threads: ServerThreads,
+    pub files: Handles<OpenFile>,
+    pub listings: Handles<Listing>,
+    pub transfers: Rc<Transfers>,
+    pub originals: Rc<Originals>,
+    pub unlocks: Unlocks,
+    pub retries: Retries,
+    /// The root, as it was seen last.
+    pub root_seen: RefCell<Option<Seen>>,
+    /// An evicted session had gathered changes, and no sync has reported that yet.
+    pub has_lost_changes: Cell<bool>,
+    pub parking: Parking,
+    /// A signal has ended write-back for good.
+    is_unbuffered: Cell<bool>,
+    /// How many servers the mount has had before this one.
+    pub handovers: u64,
+    pub client: Client,
+    session: RefCell<Rc<Session>>,
+    reconnecting: Rc<Semaphore>,
+}
+
+impl Tree {
+    pub fn new(
+        client: Client,
+        session: Session,
+        settings: Mount,
+        features: Features,
+        invalidator: Invalidator,
+    ) -> Self {
+        Self {
+            env: client.env().clone(),
+            settings,
+            features,
+            invalidator,
+            nodes: Nodes::new(&session.top, client.env().rng().next_u64() as u32),
+            exports: Exports::default(),
+            nfs_threads: ServerThreads::default(),
+            files: Handles::default(),
+            listings: Handles::default(),
+            transfers: Rc::default(),
+            originals: Rc::default(),
+            unlocks: Unlocks::default(),
+            retries: Retries::default(),
+            root_seen: RefCell::default(),
+            has_lost_changes: Cell::new(false),
+            parking: Parking::default(),
+            is_unbuffered: Cell::new(false),
+            handovers: 0,
+            client,
+            session: RefCell::new(Rc::new(session)),
+            reconnecting: Semaphore::new(1),
+        }
+    }
+
+    pub fn now(&self) -> Time {
+        self.env.clock().now()
+    }
+
+    pub fn session(&self) -> Rc<Session> {
+        self.session.borrow().clone()
+    }
+
+    /// Begins to store what is buffered. Each later change is stored before it is answered.
+    pub fn stop_buffering(&self) {
+        if self.settings.writes_back {
+            self.is_unbuffered.set(true);
+            self.session().top.fs.stop_caching();
+        }
+    }
+
+    /// Takes leases again after a handover that has failed.
+    pub fn resume_caching(&self) {
+        if !self.is_unbuffered.get() {
+            self.session().top.fs.resume_caching();
+        }
+    }
+
+    /// Replaces a session that is lost. Its nodes stay stale, and its open files fail.
+    pub async fn reconnect(&self) -> Result<(), Refused> {
+        let _alone = self.reconnecting.acquire().await;
+        if !self.session().is_lost() {
+            return Ok(());
+        }
+        let name = self.settings.name();
+        let session = Session::reopen(&self.client, &self.settings).await.map_err(
+            |Failure { status, message, .. }| {
+                warn(&format!("dfuse: {name} was evicted, and cannot be opened again: {message}"));
+                Refused::of_status(status)
+            },
+        )?;
+        warn(&format!("dfuse: {name} was evicted, and is open again; programs must open their files again"));
+        if self.is_unbuffered.get() {
+            session.top.fs.stop_caching();
+        }
+        self.nodes.set_root(&session.top);
+        let lost = self.session.replace(Rc::new(session));
+        self.has_lost_changes.update(|before| before || lost.top.fs.has_unsynced());
+        self.env.scheduler().spawn(Class::Foreground, "lost session", async move {
+            // The engines have dropped most of it already.
+            let _ = lost.top.fs.end().await;
+            let _ = lost.close().await;
+        });
+        Ok(())
+    }
+
+    /// The kernel takes back lookups of a node.
+    pub fn forget(&self, number: u64, lookups: u64) {
+        self.nodes.forget(number, lookups, |entry| self.exports.note_forgotten(entry));
+    }
+
+    /// What `daos filesystem query` shows.
+    pub fn state(&self) -> Vec<u8> {
+        let session = self.session();
+        let ((known, open, locks), counts) = (self.nodes.counts(), session.top.fs.counts());
+        let state = json!({
+            "container": self.settings.name(), "epoch": session.top.epoch, "known_entries": known, "open_files": open,
+            "open_folders": self.listings.all().len(), "locks": locks, "scans_for_handles": self.exports.full_scans.get(),
+            "read_only": session.top.is_read_only, "write_back": self.settings.writes_back, "leases": counts.leases, "gathered_bytes": counts.gathered_bytes,
+            "pid": std::process::id(), "release": RELEASE, "handovers": self.handovers,
+        });
+        state.to_string().into_bytes()
+    }
+}
