@@ -1,5 +1,6 @@
-"""Mounts and the library write, append, rename and remove open files while engines are killed. No call fails, and no byte or size is wrong."""
+"""Mounts, C and Python write, append, rename and remove open files while engines are killed. No call fails, and no byte or size is wrong."""
 
+import ctypes
 import os
 import random
 import threading
@@ -8,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
+from cluster import programs, wait_until
 
 KILLS = int(os.environ.get("KILLS", "10"))
 
@@ -29,6 +31,44 @@ class Mounted:
 
     def close(self):
         os.close(self.descriptor)
+
+
+class OfC:
+    """The same through the C interface."""
+
+    def __init__(self, library, mount, name):
+        self.library, self.mount, self.file = library, mount, ctypes.c_void_p()
+        assert library.dfs_lookup(mount, f"/{name}".encode(), os.O_RDWR, ctypes.byref(self.file), None, None) == 0
+
+    def transfer(self, call, offset, memory, *results):
+        piece = (ctypes.c_uint64 * 3)(ctypes.addressof(memory), len(memory), len(memory))
+        pieces = (ctypes.c_uint64 * 2)(1, ctypes.addressof(piece))
+        assert call(self.mount, self.file, pieces, ctypes.c_uint64(offset), *results, None) == 0
+
+    def write(self, offset, data):
+        self.transfer(self.library.dfs_write, offset, ctypes.create_string_buffer(data, len(data)))
+
+    def read(self, offset, length):
+        memory, count = ctypes.create_string_buffer(length), ctypes.c_uint64()
+        self.transfer(self.library.dfs_read, offset, memory, ctypes.byref(count))
+        return memory.raw[: count.value]
+
+    def size(self):
+        size = ctypes.c_uint64()
+        assert self.library.dfs_get_size(self.mount, self.file, ctypes.byref(size)) == 0
+        return size.value
+
+    def close(self):
+        assert self.library.dfs_release(self.file) == 0
+
+
+def opener_of_c(stack):
+    library, mount = ctypes.CDLL(str(programs() / "libdaos_capi.so")), ctypes.c_void_p()
+    assert library.dfs_init() == 0
+    stack.callback(library.dfs_fini)
+    assert library.dfs_connect(b"tank", None, b"home", os.O_RDWR, None, ctypes.byref(mount)) == 0
+    stack.callback(library.dfs_disconnect, mount)
+    return lambda name: OfC(library, mount, name)
 
 
 def open_and_write(openers, name, choice):
@@ -69,16 +109,18 @@ def share_one_file(openers, mounts, name, choice):
 
 
 @pytest.mark.slow
-def test_open_files_outlast_kills(cluster, daos):
+def test_open_files_outlast_kills(cluster, daos, monkeypatch):
     seed, ends = random.randrange(1 << 32), threading.Event()
     print(f"seed {seed}")
     cluster.start(4, copies=1)
     cluster.run("dmg", "pool", "create", "--size", "4GiB", "tank")
-    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX", "--properties", "history:none")
+    monkeypatch.setenv("DAOS_DIR", str(cluster.folder))
     with ExitStack() as stack, ThreadPoolExecutor(6) as pool:
         mounts = [stack.enter_context(cluster.mounted("tank/home")) for _ in range(2)]
         library = stack.enter_context(stack.enter_context(daos.connect(cluster.folder).pool("tank")).open("home")).mount()
-        openers = [lambda name: library.open(f"/{name}", "r+"), *(lambda name, root=root: Mounted(root / name) for root in mounts)]
+        openers = [opener_of_c(stack), lambda name: library.open(f"/{name}", "r+")]
+        openers += [lambda name, root=root: Mounted(root / name) for root in mounts]
 
         def work(number):
             choice, files = random.Random(seed + number), 0
@@ -101,3 +143,9 @@ def test_open_files_outlast_kills(cluster, daos):
             ends.set()
         print(f"{sum(worker.result() for worker in workers)} files")
         assert os.listdir(mounts[0]) == []
+
+        def stored():
+            return cluster.json("daos", "container", "query", "tank", "home")["space"]["data_bytes"]
+
+        # While all clients still have their handles. The records of the empty file system take less than any file with an array.
+        wait_until("all space is back", lambda: stored() < 40_000, 120)

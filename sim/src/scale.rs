@@ -213,8 +213,8 @@ async fn live(env: SimEnv, rank: u32, own: Address, leaders: Vec<Address>, heard
     // Engines do not start all at once.
     let phase = Duration::from_nanos(env.rng().next_u64() % JOIN_INTERVAL.as_nanos() as u64);
     clock.sleep_until(clock.now() + phase).await;
-    for leader in 0.. {
-        let Ok(peer) = endpoint.connect(&leaders[leader % leaders.len()]).await else { continue };
+    for leader in leaders.iter().cycle() {
+        let Ok(peer) = endpoint.connect(leader).await else { continue };
         loop {
             heard.heartbeats.update(|count| count + 1);
             let joined = endpoint.call(peer, &call, &[&body]).await;

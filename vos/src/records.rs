@@ -459,7 +459,7 @@ pub(crate) struct Objects;
 pub(crate) fn object_tail(id: ObjectId) -> [u8; 24] {
     let (high, middle, low) = id.to_parts();
     let mut bytes = [0; 24];
-    for (place, word) in bytes.chunks_exact_mut(8).zip([high, middle, low]) {
+    for (place, word) in bytes.as_chunks_mut::<8>().0.iter_mut().zip([high, middle, low]) {
         place.copy_from_slice(&word.to_be_bytes());
     }
     bytes

@@ -20,14 +20,13 @@ pub fn hash_object(object: ObjectId) -> u64 {
 
 /// Hash of a distribution key, 8 bytes a step.
 pub fn hash_key(key: &[u8]) -> u64 {
-    let mut chunks = key.chunks_exact(8);
+    let (chunks, rest) = key.as_chunks::<8>();
     let mut hash = mix(key.len() as u64 ^ STEP);
-    for chunk in &mut chunks {
-        let word = u64::from_le_bytes(chunk.try_into().expect("eight bytes"));
+    for chunk in chunks {
+        let word = u64::from_le_bytes(*chunk);
         hash = mix(hash ^ word).wrapping_add(STEP);
     }
     let mut tail = [0; 8];
-    let rest = chunks.remainder();
     tail[..rest.len()].copy_from_slice(rest);
     mix(hash ^ u64::from_le_bytes(tail))
 }

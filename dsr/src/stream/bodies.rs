@@ -167,7 +167,7 @@ impl Rest {
             seconds => History::Seconds(seconds),
         };
         let (quota, every, keep) = (self.number(8)?, self.number(8)?, self.number(4)? as u32);
-        let schedule = Some(Schedule { every, keep }).filter(|_| (every, keep) != (0, 0));
+        let schedule = ((every, keep) != (0, 0)).then_some(Schedule { every, keep });
         let object_class = self.number(2)? as u16;
         let kind = match self.number(1)? {
             0 => ContainerKind::Timed,

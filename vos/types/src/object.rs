@@ -114,7 +114,7 @@ impl ObjectId {
     /// The 192 bits as they are stored in values: high, middle and low, each little-endian.
     pub fn to_bytes(self) -> [u8; 24] {
         let mut bytes = [0; 24];
-        for (place, part) in bytes.chunks_exact_mut(8).zip([self.high, self.middle, self.low]) {
+        for (place, part) in bytes.as_chunks_mut::<8>().0.iter_mut().zip([self.high, self.middle, self.low]) {
             place.copy_from_slice(&part.to_le_bytes());
         }
         bytes

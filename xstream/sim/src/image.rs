@@ -40,7 +40,7 @@ pub(crate) fn blocks_of(bytes: &[u8]) -> Vec<Block> {
         true => blank(0),
         false => Rc::<[u8]>::from(bytes).try_into().expect("it has the length of a block"),
     };
-    bytes.chunks_exact(BLOCK_BYTES).map(block).collect()
+    bytes.as_chunks::<BLOCK_BYTES>().0.iter().map(|bytes| block(bytes)).collect()
 }
 
 /// A write of one block that is not durable.

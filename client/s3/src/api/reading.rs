@@ -76,7 +76,7 @@ fn wanted_range(
             start.min(size)..start.saturating_add(length).min(size)
         }
     };
-    Ok(Some(range).filter(|_| size > 0))
+    Ok((size > 0).then_some(range))
 }
 
 /// The answer to a GET or HEAD without its body, and the range of that.

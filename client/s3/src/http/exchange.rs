@@ -37,6 +37,8 @@ use crate::{
     store::transfer::Stream,
 };
 
+const UNSIGNED_FORM: &str = "the request is not signed; a form needs its signature before its file";
+
 const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>";
 
 /// Its line is logged when it is dropped.
@@ -65,8 +67,7 @@ pub struct Exchange {
 impl Exchange {
     /// Takes memory from the share of the request's user. A client without a key gets none.
     pub fn charge(&self, budget: &'static Shares, bytes: usize) -> Result<Charge> {
-        let unsigned =
-            || error!(AccessDenied, "the request is not signed; a form needs its signature before its file");
+        let unsigned = || error!(AccessDenied, "{UNSIGNED_FORM}");
         budget
             .charge(self.signer.get().ok_or_else(unsigned)?, bytes)
             .ok_or_else(|| error!(SlowDown, "the gateway holds too many large requests; try again"))
@@ -153,7 +154,7 @@ fn replaced(response: HttpResponse, old: &str, new: &str) -> HttpResponse {
     response.map(|body| String::from_utf8_lossy(&body.bytes().unwrap_or_default()).replace(old, new).into())
 }
 
-/// Adds a message to errors of `s3s` that have none, and the size to that of a range.
+/// Replaces messages of `s3s` that do not say what to do, and adds the size to that of a range.
 fn explained(response: HttpResponse) -> HttpResponse {
     // Amazon's CRT client asks for a range of every object, and learns from this that one is empty.
     let range = super::header(response.headers(), "content-range");
@@ -161,14 +162,27 @@ fn explained(response: HttpResponse) -> HttpResponse {
         let end = format!("<ActualObjectSize>{size}</ActualObjectSize></Error>");
         return replaced(response, "</Error>", &end);
     }
-    let message = match reason(&response).as_deref() {
-        Some("InvalidBucketName: ") => {
+    let reason = reason(&response).unwrap_or_default();
+    let Some((code, text)) = reason.split_once(": ") else { return response };
+    let is_general = text.is_empty()
+        || text.starts_with("This happens when")
+        || text == "The specified bucket is not valid.";
+    let message = match code {
+        "InvalidBucketName" if is_general => {
             "a bucket has a name of 3 to 63 small letters, digits, dots and hyphens; any snapshot is BUCKET--EPOCH"
         }
-        Some("MalformedXML: ") => "the XML is not well-formed, or has not the elements of this operation",
+        "MalformedXML" if is_general => {
+            "the XML is not well-formed, or has not the elements of this operation"
+        }
+        "AccessDenied" if text == "Signature is required" => UNSIGNED_FORM,
         _ => return response,
     };
-    replaced(response, "</Code>", &format!("</Code><Message>{message}</Message>"))
+    response.map(|body| {
+        let xml = String::from_utf8_lossy(&body.bytes().unwrap_or_default()).into_owned();
+        let (head, rest) = xml.split_once("</Code>").unwrap_or((&xml, ""));
+        let rest = rest.split_once("</Message>").map_or(rest, |(_, rest)| rest);
+        format!("{head}</Code><Message>{message}</Message>{rest}").into()
+    })
 }
 
 /// Writes the control characters of keys as references, as S3 does. A parser would turn a carriage return into a line feed.

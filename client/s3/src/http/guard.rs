@@ -117,6 +117,7 @@ impl Query {
         for (name, value) in query(uri) {
             match &*name {
                 "Signature" => return Err(version_2()),
+                "renameObject" => return Err(error!(NotImplemented, "this gateway does not rename objects")),
                 "X-Amz-Signature" => found.is_presigned = true,
                 "X-Amz-SignedHeaders" => found.signed_headers = value.into_owned(),
                 "X-Amz-Expires"

@@ -136,7 +136,7 @@ pub fn limited(exchange: &Rc<Exchange>, head: &Parts, kind: BodyKind, body: Inco
         BodyKind::Data => stream::try_unfold(inbound, Inbound::next).boxed_local(),
         BodyKind::Chunks => stream::try_unfold(Chunks::new(inbound), Chunks::next).boxed_local(),
         BodyKind::Form | BodyKind::Document | BodyKind::ChunkedDocument => {
-            let verifier = Some(document::verifier(head, None)?).filter(|_| kind == BodyKind::Document);
+            let verifier = (kind == BodyKind::Document).then_some(document::verifier(head, None)?);
             let held = Held { inbound, kind, length: 0, verifier };
             stream::try_unfold(held, Held::next).boxed_local()
         }

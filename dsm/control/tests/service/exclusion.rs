@@ -163,7 +163,7 @@ fn served_after_the_end(seed: u64, bug: Option<Bug>) -> bool {
             let (_handle, io) = open(&service).await;
             assert!(put(&io, ordinal, "count", 0).await);
             told.set(true);
-            for number in 1.. {
+            for number in 1..u64::MAX {
                 if put(&io, ordinal, "count", number).await {
                     count.set(count.get() + 1);
                 }

@@ -74,7 +74,7 @@ impl Writer<'_> {
         let to = format!("{parent}/{}{}", if is_folder { 'd' } else { 'f' }, below(self.env, NAMES));
         let (there, attributes) = (self.tree.paths.get(&to).copied(), Attributes::new(0o755, uid, gid));
         let from = self.any(is_folder).unwrap_or_default();
-        let chosen = Some(self.tree.paths[&from]).filter(|_| !from.is_empty());
+        let chosen = (!from.is_empty()).then_some(self.tree.paths[&from]);
         let is_open = |object| self.open.as_ref().is_some_and(|open| Some(open.object()) == object);
         self.known.model.log(|| format!("change {dice} of {from:?} and {to:?}"));
         match (dice, chosen, there) {

@@ -167,7 +167,8 @@ impl User<'_> {
             let file = files.create([b"/", &name[..]].concat(), attributes()).await?;
             file.write_at(0, &bytes).await?;
             file.close().await?;
-            self.home.committed = Some(files.sync().await?).filter(|_| !files.is_timed());
+            let epoch = files.sync().await?;
+            self.home.committed = (!files.is_timed()).then_some(epoch);
         }
         self.home.tree.insert(name, bytes);
         Ok(())

@@ -372,10 +372,13 @@ impl<E: Env> Image<E> {
             return None;
         }
         let entries = &head[size_of::<BatchHeader>()..][..header.count as usize * 16];
-        let entries =
-            entries.chunks_exact(16).map(|entry| BatchEntry::read_from_bytes(entry).expect("16 bytes"));
+        let entries = entries
+            .as_chunks::<16>()
+            .0
+            .iter()
+            .map(|entry| BatchEntry::read_from_bytes(entry).expect("16 bytes"));
         let entries: Vec<_> = entries.collect();
-        for (entry, bytes) in entries.iter().zip(blocks.chunks_exact(BLOCK as usize)) {
+        for (entry, bytes) in entries.iter().zip(blocks.as_chunks::<{ BLOCK as usize }>().0) {
             let home = self.geometry.is_home(entry.block) && entry.block < self.home.series.bytes() / BLOCK;
             if !home || self.home.checksum(entry.block, bytes) != entry.checksum {
                 return None;
@@ -390,7 +393,7 @@ impl<E: Env> Image<E> {
     pub async fn overlay_batch(&mut self) -> Result<(u64, u64), StoreError> {
         self.pending = self.pending_batch().await?;
         let Some((header, entries, blocks)) = &self.pending else { return Ok((0, 0)) };
-        let blocks = blocks.chunks_exact(BLOCK as usize).map(<[u8]>::to_vec);
+        let blocks = blocks.as_chunks::<{ BLOCK as usize }>().0.iter().map(Vec::from);
         self.home.overlay.replace(entries.iter().map(|entry| entry.block).zip(blocks).collect());
         Ok((header.valid_position, entries.len() as u64))
     }

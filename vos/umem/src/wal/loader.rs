@@ -71,7 +71,7 @@ impl<E: Env> Loader<'_, E> {
         if let (Some(first), Some(last)) = (pages.clone().find(is_wanted), pages.clone().rfind(is_wanted)) {
             let block = home.geometry.home_of(first);
             let (bytes, _) = home.read(block..block + 1 + last - first).await;
-            for (page, bytes) in (first..).zip(bytes.as_slice().chunks_exact(PAGE_BYTES as usize)) {
+            for (page, bytes) in (first..).zip(bytes.as_slice().as_chunks::<{ PAGE_BYTES as usize }>().0) {
                 let checksum = table.checksum(page).get();
                 if !is_wanted(&page) {
                     continue;

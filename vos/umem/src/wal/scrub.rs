@@ -44,9 +44,9 @@ pub(super) async fn check<E: Env>(home: &Rc<Home<E>>, pages: Range<u64>) -> Chec
     let joins = |page: &u64| is_written(page) && home.share_a_file(home_of(first), home_of(*page));
     let pages = first..first + (first..end.min(first + RUN_PAGES_MAX)).take_while(joins).count() as u64;
     let (bytes, is_read) = home.read(home_of(first)..home_of(pages.end - 1) + 1).await;
-    let found = pages.clone().zip(bytes.as_slice().chunks_exact(PAGE_BYTES as usize));
-    let is_damaged = |(page, bytes): &(u64, &[u8])| {
-        !is_read || home.checksum(home_of(*page), bytes) != table.checksum(*page).get()
+    let found = pages.clone().zip(bytes.as_slice().as_chunks::<{ PAGE_BYTES as usize }>().0);
+    let is_damaged = |(page, bytes): &(u64, &[u8; PAGE_BYTES as usize])| {
+        !is_read || home.checksum(home_of(*page), *bytes) != table.checksum(*page).get()
     };
     let damaged = found.filter(is_damaged).map(|(page, _)| page).collect();
     Checked { table, pages, damaged, bytes: Some(bytes) }

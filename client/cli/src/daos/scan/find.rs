@@ -140,7 +140,7 @@ impl Listing<'_> {
                 };
                 bytes.extend(format!("{mode}  {uid:>6}  {gid:>6}  {size:>13}  {time}  {path}\n").bytes());
             } else {
-                bytes.extend(escape_bytes(&path).bytes().chain([b'\n']));
+                bytes.extend(escape_bytes(&path).bytes().chain(*b"\n"));
             }
             self.listed += 1;
         }

@@ -169,7 +169,7 @@ mod tests {
     /// `tests/test_mount_upgrades.py` says how such a sample is made.
     #[test]
     fn an_image_of_release_0_4_0_is_read() {
-        let sample = include_bytes!("../../../../tests/images/mount-1.bin");
+        let sample = include_bytes!("../../../../../tests/images/mount-1.bin");
         let image = Image::decode(sample).expect("the sample");
         let tables = &image.tables;
         assert!(tables.entries.iter().any(|entry| !entry.lock_owners.is_empty()));
