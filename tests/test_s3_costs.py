@@ -231,4 +231,6 @@ def test_no_request_costs_more_than_its_row(cluster):
         rows = [render(name, small.rows[name], large.rows[name], slack) for name, slack in small.slack.items()]
         TABLE.write_text("".join(others + rows))
     else:
-        assert [small.rows, large.rows] == golden
+        pairs = zip([small.rows, large.rows], golden, strict=True)
+        assert [(name, row, bounds[name]) for rows, bounds in pairs for name, row in rows.items() if row != bounds[name]] == []
+        assert small.rows.keys() == golden[0].keys()
