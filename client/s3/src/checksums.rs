@@ -51,6 +51,28 @@ macro_rules! fields {
     };
 }
 
+/// Returns an error if such a value states a checksum of another algorithm. The guard refuses those in headers.
+macro_rules! refuse_other_checksums {
+    ($of:expr) => {
+        if [
+            &$of.checksum_md5,
+            &$of.checksum_sha512,
+            &$of.checksum_xxhash3,
+            &$of.checksum_xxhash64,
+            &$of.checksum_xxhash128,
+        ]
+        .iter()
+        .any(|sum| sum.is_some())
+        {
+            return Err($crate::errors::error!(
+                NotImplemented,
+                "the checksums are CRC32, CRC32C, CRC64NVME, SHA1 and SHA256"
+            ));
+        }
+    };
+}
+pub(crate) use refuse_other_checksums;
+
 /// A value of such a type, with an optional checksum in its field.
 macro_rules! with_checksum {
     ($checksum:expr, $value:expr) => {{
@@ -61,7 +83,8 @@ macro_rules! with_checksum {
         value
     }};
 }
-pub(crate) use {fields, with_checksum};
+pub(crate) use fields;
+pub(crate) use with_checksum;
 
 impl Algorithm {
     pub fn name(self) -> &'static str {

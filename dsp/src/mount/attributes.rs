@@ -114,7 +114,11 @@ impl<E: Env> Inner<E> {
         let mut through = self.through(node).await?;
         node.0.data.estimate.take();
         let (at, stamp) = (node.0.at.borrow().clone(), self.leases.stamp());
-        let (before, lease) = through.before.take().filter(|_| node.0.folder.is_none()).unzip();
+        // A cut compares the first block, and the cache cannot tell an empty one from none.
+        let is_useful = |before: &Contents| {
+            node.0.folder.is_none() && (changes.size.is_none() || !before.first.is_empty())
+        };
+        let (before, lease) = through.before.take().filter(|(before, _)| is_useful(before)).unzip();
         let known = before.map(|before| before.to_read(self.shared.form(), at.clone()));
         let change = async |known| {
             attributes::change_known(

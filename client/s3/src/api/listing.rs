@@ -6,7 +6,7 @@ use s3s::dto::{self, *};
 use super::{Call, etag, owner, standard};
 use crate::{
     errors::{Result, error},
-    http::encode_path,
+    http::{control::masked, encode_path},
     store::{
         Directory,
         folders::Index,
@@ -131,7 +131,7 @@ impl Page {
     }
 
     pub fn shown(&self, text: &str) -> Option<String> {
-        Some(if self.encodes { encode_path(text) } else { text.to_owned() })
+        Some(if self.encodes { encode_path(text) } else { masked(text) })
     }
 
     pub fn shown_delimiter(&self) -> Option<String> {

@@ -37,7 +37,6 @@ use crate::{
     },
     store::{objects::Put, settings::Versioning},
 };
-pub use listing::with_delete_markers;
 
 /// A request whose signature is verified.
 struct Call {
@@ -227,6 +226,8 @@ fn builder(front: &Front, skew_seconds: u32) -> S3ServiceBuilder {
     config.xml_max_body_size = guard::DOCUMENT_BYTES_MAX as usize;
     // The guard tells a request by its method and parameters, so `x-id` must not choose another operation.
     config.operation_id_routing = false;
+    // The first pass over XML in the encoding `aws-chunked` is such a route.
+    config.custom_route_max_body_size = Some(guard::DOCUMENT_BYTES_MAX);
     config.post_object_max_file_size = guard::FORM_BYTES_MAX;
     (config.form_max_field_size, config.form_max_fields_size) = (32 << 10, 64 << 10);
     let mut builder = S3ServiceBuilder::new(front.clone());

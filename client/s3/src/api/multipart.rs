@@ -10,9 +10,9 @@ use super::{
     owner, standard,
 };
 use crate::{
-    checksums::{Algorithm, Checksum, Verifier, fields, kind, with_checksum},
+    checksums::{Algorithm, Checksum, Verifier, fields, kind, refuse_other_checksums, with_checksum},
     errors::{Result, error},
-    http::encode_path,
+    http::{control::masked, encode_path},
     store::{
         folders::{ENTRY, Index, Names},
         key::Key,
@@ -61,7 +61,7 @@ impl Call {
         let (checksum_algorithm, checksum_type) = checksum_of(&state);
         Ok(CreateMultipartUploadOutput {
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: Some(masked(&input.key)),
             upload_id,
             checksum_algorithm,
             checksum_type,
@@ -125,6 +125,7 @@ impl Call {
         self.announce(&bucket, &put);
         let listed = input.multipart_upload.and_then(|upload| upload.parts).filter(|parts| !parts.is_empty());
         let part = |mut part: CompletedPart| {
+            refuse_other_checksums!(part);
             Ok((
                 part.part_number.unwrap_or(0),
                 part.e_tag.map(ETag::into_value).unwrap_or_default(),
@@ -160,7 +161,7 @@ impl Call {
         let output = CompleteMultipartUploadOutput {
             location: Some(format!("/{}/{}", input.bucket, encode_path(&input.key))),
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: Some(masked(&input.key)),
             e_tag: etag(&record.etag),
             checksum_type: record.checksum.as_ref().map(Checksum::kind),
             version_id: record.version,
@@ -199,7 +200,7 @@ impl Call {
             (rest.by_ref().take(count_max).collect::<Vec<_>>(), checksum_of(&state));
         Ok(ListPartsOutput {
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: Some(masked(&input.key)),
             upload_id: Some(input.upload_id),
             checksum_algorithm,
             checksum_type,

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     buckets::Bucket,
-    checksums::{Algorithm, Checksum, Verifier, fields, with_checksum},
+    checksums::{Algorithm, Checksum, Verifier, fields, refuse_other_checksums, with_checksum},
     errors::{Error, Result, error},
     http::{
         guard::{check_no_subresource, check_offered},
@@ -112,9 +112,9 @@ impl Call {
     pub async fn put_object(&self, mut input: PutObjectInput) -> Result<PutObjectOutput> {
         check_no_subresource(&self.uri, &[])?;
         let (bucket, record) = (self.writable(&input.bucket).await?, described!(input)?);
-        if let Some(name) = self.exchange.file_name.take() {
+        if self.exchange.is_form.get() {
             check_form(&input)?;
-            input.key = input.key.replace("${filename}", &name);
+            refuse_other_checksums!(input);
         }
         let usual =
             input.checksum_algorithm.as_ref().map(|name| Algorithm::parse(name.as_str())).transpose()?;

@@ -1,4 +1,4 @@
-//! Bounds the chunks of an `aws-chunked` body, because `s3s` holds each as a whole, up to 4 GiB.
+//! Bounds the chunks of an `aws-chunked` body, because `s3s` holds each signed one as a whole.
 //!
 //! An unsigned chunk is cut into small ones: some SDKs send a whole object as one. A signed chunk cannot be cut, and has a limit.
 

@@ -22,6 +22,7 @@ use s3s::HttpResponse;
 use send_wrapper::SendWrapper;
 
 use super::{
+    control,
     cors::CrossOrigin,
     guard::{self, BodyKind},
     inbound,
@@ -36,6 +37,7 @@ use crate::{
     memory::{Charge, DOCUMENTS, SMALL_PIECE, Shares},
     store::transfer::Stream,
 };
+use hyper::header::CONTENT_LENGTH;
 
 const UNSIGNED_FORM: &str = "the request is not signed; a form needs its signature before its file";
 
@@ -55,8 +57,8 @@ pub struct Exchange {
     pub document: RefCell<Vec<Bytes>>,
     /// The ID of the version that a copy or completion will make. A late answer has to name it in advance.
     pub version: RefCell<Option<String>>,
-    /// The name of the file in a POST form.
-    pub file_name: RefCell<Option<String>>,
+    /// The request is a POST form.
+    pub is_form: Cell<bool>,
     /// The bytes of an object, which go past `s3s`.
     pub content: RefCell<Option<Stream>>,
     /// Headers of the answer for which `s3s` has no field.
@@ -185,20 +187,6 @@ fn explained(response: HttpResponse) -> HttpResponse {
     })
 }
 
-/// Writes the control characters of keys as references, as S3 does. A parser would turn a carriage return into a line feed.
-fn escaped(response: HttpResponse) -> HttpResponse {
-    let is_control = |byte: &u8| *byte < b' ' && !matches!(byte, b'\t' | b'\n');
-    let Some(xml) = response.body().bytes().filter(|xml| xml.iter().any(is_control)) else { return response };
-    let mut text = Vec::with_capacity(xml.len());
-    for byte in &xml {
-        match is_control(byte) {
-            true => text.extend(format!("&#{byte};").bytes()),
-            false => text.push(*byte),
-        }
-    }
-    response.map(|_| text.into())
-}
-
 async fn dispatch(
     server: &Server,
     exchange: &Rc<Exchange>,
@@ -209,6 +197,11 @@ async fn dispatch(
         (guard::admit(&mut head, exchange.gateway.arguments.domain.as_deref())?, head.method == Method::GET);
     let is_held = !matches!(kind, BodyKind::Data | BodyKind::Chunks) && !body.is_end_stream();
     let body = inbound::limited(exchange, &head, kind, body)?;
+    if kind == BodyKind::Form {
+        exchange.is_form.set(true);
+        // `s3s` would take the file's length from it, and gets fewer bytes than were sent.
+        head.headers.remove(CONTENT_LENGTH);
+    }
     head.extensions.insert(SendWrapper::new(exchange.clone()));
     let response = if is_held && kind == BodyKind::ChunkedDocument {
         Box::pin(api::unchunking::serve(exchange, head, body)).await?
@@ -216,7 +209,7 @@ async fn dispatch(
         let own = is_held.then(|| api::service_for_held_body(exchange, kind));
         own.as_ref().unwrap_or(&server.service).call(Request::from_parts(head, body)).await
     };
-    let response = response.map_or_else(|_| failure(), escaped);
+    let response = response.map_or_else(|_| failure(), control::escaped);
     drop((exchange.charges.take(), exchange.document.take()));
     let response = match exchange.line.borrow().operation {
         _ if response.status().is_client_error() => explained(response),
@@ -329,7 +322,7 @@ pub async fn answer(
         signer: Cell::new(None),
         document: RefCell::default(),
         version: RefCell::default(),
-        file_name: RefCell::default(),
+        is_form: Cell::new(false),
         content: RefCell::default(),
         headers: RefCell::default(),
         begun: gateway.clock().now(),

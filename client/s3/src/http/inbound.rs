@@ -12,7 +12,7 @@ use hyper::{
 use s3s::dto::StreamingBlob;
 use send_wrapper::SendWrapper;
 
-use super::{chunks::Chunks, document, exchange::Exchange, guard::BodyKind};
+use super::{chunks::Chunks, document, exchange::Exchange, form::Form, guard::BodyKind};
 use crate::{
     checksums::Verifier,
     errors::{Result, error},
@@ -87,14 +87,7 @@ struct Held {
     kind: BodyKind,
     length: u64,
     verifier: Option<Verifier>,
-}
-
-/// The name that a browser gives the file of a form, without its folder. `None` if the file does not begin in these bytes.
-fn file_name(form: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(form);
-    let line = text[text.to_ascii_lowercase().find("; name=\"file\"")?..].split_once("\r\n")?.0;
-    let quoted = line.split_once("filename=\"").and_then(|(_, rest)| rest.split('"').next());
-    quoted.unwrap_or_default().rsplit(['/', '\\']).next().map(str::to_owned)
+    form: Option<Form>,
 }
 
 impl Held {
@@ -108,13 +101,10 @@ impl Held {
         if self.length > 0 {
             let budget = if self.kind == BodyKind::Form { &FORMS } else { &DOCUMENTS };
             exchange.charges.borrow_mut().push(exchange.charge(budget, piece.len())?);
-        } else if self.kind == BodyKind::Form {
-            let missing =
-                || error!(MalformedPOSTRequest, "a form needs the field \"file\" within its first 64 KiB");
-            exchange.file_name.replace(Some(file_name(&piece).ok_or_else(missing)?));
         }
         self.length += piece.len() as u64;
         self.kind.check_length(self.length)?;
+        self.form.iter_mut().try_for_each(|form| form.pass(&mut piece))?;
         let piece = Bytes::from(piece.into_boxed_slice());
         exchange.document.borrow_mut().extend((self.kind == BodyKind::Document).then(|| piece.clone()));
         Ok(Some((piece, self)))
@@ -137,7 +127,8 @@ pub fn limited(exchange: &Rc<Exchange>, head: &Parts, kind: BodyKind, body: Inco
         BodyKind::Chunks => stream::try_unfold(Chunks::new(inbound), Chunks::next).boxed_local(),
         BodyKind::Form | BodyKind::Document | BodyKind::ChunkedDocument => {
             let verifier = (kind == BodyKind::Document).then_some(document::verifier(head, None)?);
-            let held = Held { inbound, kind, length: 0, verifier };
+            let form = (kind == BodyKind::Form).then(|| Form::new(head));
+            let held = Held { inbound, kind, length: 0, verifier, form };
             stream::try_unfold(held, Held::next).boxed_local()
         }
     };

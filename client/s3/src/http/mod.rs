@@ -1,9 +1,11 @@
 //! HTTP on the scheduler of a DAOS client, and the limits in front of `s3s`.
 
 mod chunks;
+pub mod control;
 pub mod cors;
 pub mod document;
 pub mod exchange;
+mod form;
 pub mod guard;
 mod inbound;
 pub mod server;
