@@ -67,6 +67,9 @@ pub mod verify;
 #[doc(hidden)]
 pub mod writers;
 
+// It only selects features.
+use daos_features as _;
+
 pub use client::{Client, FabricChoice, Pool, random_uuid};
 pub use container::{At, Container};
 pub use daos_dsm::fault_domains::FaultDomains;

@@ -37,6 +37,7 @@ use crate::{
     },
     store::{objects::Put, settings::Versioning},
 };
+pub use listing::with_delete_markers;
 
 /// A request whose signature is verified.
 struct Call {
