@@ -23,6 +23,8 @@ use crate::{
 
 /// Names that are listed at once. A folder of fewer is cached as a whole.
 const PAGE_NAMES: u32 = 1024;
+/// After so many lookups of absent names a folder is listed. In a small one that answers all further such lookups.
+const MISSES_MAX: u32 = 8;
 
 /// An inode, and the lease under which it is cached.
 pub(super) type Known = (Contents, Option<Rc<Lease>>);
@@ -100,7 +102,10 @@ impl<E: Env> Inner<E> {
             };
             self.cache.remember_name(parent, (at.document.id(), name), value, stamp);
         }
-        let Some(read) = read else { return Ok(None) };
+        let Some(read) = read else {
+            self.note_miss(parent, stamp).await;
+            return Ok(None);
+        };
         let node = self.cache.node_of(parent, name, &read.inode, &read.at)?;
         if self.unstored.is_dirty(&node) || node.0.changed_at.get() >= stamp {
             // The answer may lack a change that had returned before this call.
@@ -111,6 +116,23 @@ impl<E: Env> Inner<E> {
         }
         let known = self.learn(&node, &read, stamp);
         Ok(Some((node, known)))
+    }
+
+    /// A lookup after `stamp` has found no such name in a folder.
+    async fn note_miss(self: &Rc<Self>, parent: &Node<E>, stamp: u64) {
+        let (Ok(folder), Some(lease)) = (parent.folder(), self.leases.covering(parent.object(), None, stamp))
+        else {
+            return;
+        };
+        let is_due = folder.with_names(parent.object(), &lease, |names| {
+            names.misses = names.misses.saturating_add(1);
+            names.misses == MISSES_MAX && !names.was_listed
+        });
+        // A listing would store the gathered names first, and that of a spread folder is never cached.
+        if is_due && !parent.has_pending_names() && self.shared.parts.known(parent.object()).is_none() {
+            // It only fills the cache.
+            let _ = Box::pin(self.list(parent, &Anchor::default())).await;
+        }
     }
 
     /// Takes in what was read of a node after `stamp`.

@@ -61,20 +61,9 @@ impl Contents {
     pub(super) fn to_read<E: Env>(&self, form: Form, at: Place<Container<E>>) -> Read<Container<E>> {
         Read::written(form, at, &self.inode, &beside(&self.inode, &self.first, &self.xattrs))
     }
-
-    /// Changes the first block.
-    pub(super) fn write_first(&mut self, offset: u64, head: &[u8]) {
-        if !head.is_empty() {
-            let (mut first, end) = (Vec::from(std::mem::take(&mut self.first)), offset as usize + head.len());
-            first.resize(first.len().max(end), 0);
-            first[offset as usize..end].copy_from_slice(head);
-            self.first = Bytes::from(first);
-        }
-    }
 }
 
 /// An inode under a lease. No other client is writing its file.
-#[derive(Clone)]
 pub(super) struct Cached {
     pub(super) lease: Rc<Lease>,
     /// What programs see. It never has the mark of a file that is being written.
@@ -109,6 +98,8 @@ pub(super) struct Names {
     pub(super) is_complete: bool,
     /// A listing was tried under this lease.
     pub(super) was_listed: bool,
+    /// Lookups of absent names that the target has answered under this lease.
+    pub(super) misses: u32,
 }
 
 impl Names {
@@ -172,8 +163,13 @@ impl<E: Env> Folder<E> {
         lease: &Rc<Lease>,
         work: impl FnOnce(&mut Names) -> R,
     ) -> R {
-        let new =
-            || Names { lease: lease.clone(), known: BTreeMap::new(), is_complete: false, was_listed: false };
+        let new = || Names {
+            lease: lease.clone(),
+            known: BTreeMap::new(),
+            is_complete: false,
+            was_listed: false,
+            misses: 0,
+        };
         let mut all = self.names.borrow_mut();
         let names = all.entry(document).or_insert_with(new);
         if !Rc::ptr_eq(&names.lease, lease) {
@@ -445,5 +441,18 @@ impl<E: Env> Node<E> {
     /// The library's handle of an open file.
     pub(super) fn open_handle(&self) -> Result<File<Container<E>>, FsError> {
         self.handle().ok_or_else(|| FsError::Invalid("the file is not open".to_owned()))
+    }
+
+    /// Changes the cached first block.
+    pub(super) fn write_first(&self, offset: u64, head: &[u8]) {
+        self.with_cached(|cached| {
+            if !head.is_empty() {
+                let (mut first, end) =
+                    (Vec::from(std::mem::take(&mut cached.now.first)), offset as usize + head.len());
+                first.resize(first.len().max(end), 0);
+                first[offset as usize..end].copy_from_slice(head);
+                cached.now.first = Bytes::from(first);
+            }
+        });
     }
 }

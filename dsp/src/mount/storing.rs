@@ -33,7 +33,6 @@ use crate::{
     lease::Lease,
     timed::{attributes, names},
 };
-use daos_dsr::client::Step;
 
 const PARENT_IS_KEPT: &str = "a folder with gathered names is dirty, and so is kept";
 
@@ -328,25 +327,14 @@ async fn write_extents<E: Env>(
 
 /// Makes the stored entry of a file this one.
 async fn put_entry<E: Env>(inner: &Inner<E>, node: &Node<E>, entry: Contents) -> Result<(), FsError> {
+    let at = node.0.at.borrow().clone();
     let Some(before) = node.with_cached(|cached| cached.stored.clone()).flatten() else {
         inner.store_way(&node.parent().expect(PARENT_IS_KEPT)).await;
         inner.insert_entry(node, &entry).await?;
         node.with_cached(|cached| cached.stored = Some(entry));
         return Ok(());
     };
-    patiently(&inner.env, async || replace_entry(inner, node, (&before, &entry), Vec::new()).await).await?;
-    node.with_cached(|cached| cached.stored = Some(entry));
-    Ok(())
-}
-
-/// Changes the stored entry of a file from `before` to `entry`, in one transaction with the `further` steps.
-pub(super) async fn replace_entry<E: Env>(
-    inner: &Inner<E>,
-    node: &Node<E>,
-    (before, entry): (&Contents, &Contents),
-    further: Vec<Step<'_>>,
-) -> Result<(), FsError> {
-    let (at, encoded) = (node.0.at.borrow().clone(), entry.inode.encode());
+    let encoded = entry.inode.encode();
     let mut records = encoded.all().to_vec();
     records.retain(|(akey, _)| *akey != akey::EXTRA || !entry.inode.has_same_extra(&before.inode));
     records.extend(entry.inode.link.as_deref().map(|target| (akey::LINK, target)));
@@ -355,9 +343,13 @@ pub(super) async fn replace_entry<E: Env>(
     let written = inner.shared.form().new_entry(&records);
     let records = written.records();
     // As a transaction: values that come by bulk would go to the block tier, where no condition can compare them.
-    let cleared = shrunk([&before.first, &before.xattrs], &records).map(|akeys| at.step_to_clear(akeys));
-    let mut steps = Vec::from_iter(cleared.transpose()?);
-    steps.push(at.document.step(&at.dkey, Vec::new(), Change::Set(&records))?);
-    steps.extend(further);
-    Ok(inner.shared.targets.transact(&steps).await?)
+    let put = async || {
+        let cleared = shrunk([&before.first, &before.xattrs], &records).map(|akeys| at.step_to_clear(akeys));
+        let mut steps = Vec::from_iter(cleared.transpose()?);
+        steps.push(at.document.step(&at.dkey, Vec::new(), Change::Set(&records))?);
+        Ok(inner.shared.targets.transact(&steps).await?)
+    };
+    patiently(&inner.env, put).await?;
+    node.with_cached(|cached| cached.stored = Some(entry.clone()));
+    Ok(())
 }

@@ -11,9 +11,7 @@ use super::{
     Inner, Mount, Node,
     gathered::{Source, room_to_write},
     node::Cached,
-    patience::patiently,
     room::Way,
-    storing,
     storing::Reach,
 };
 use crate::{
@@ -25,9 +23,7 @@ use crate::{
         stored_bytes::rounded,
     },
     format::inode::InodeInternals,
-    timed::timed_file::TOGETHER_BYTES_MAX,
 };
-use std::cell::Cell;
 
 /// Wakes those who wait for the end of a write, when it is dropped.
 struct Waking<'a>(&'a Notify);
@@ -111,7 +107,7 @@ async fn write<E: Env>(
         return Box::pin(write_at_once(inner, node, offset, (&data[..head], source.after(head)), order))
             .await;
     }
-    node.with_cached(|cached| cached.now.write_first(offset, &data[..head]));
+    node.write_first(offset, &data[..head]);
     let mut gathered = node.0.data.gathered.borrow_mut();
     let (before, room_before) = (gathered.weight(), gathered.room());
     gathered.write(offset + head as u64, source.after(head));
@@ -126,76 +122,18 @@ async fn write<E: Env>(
 
 /// Gives the cached inode the size, times and density that follow from a write.
 fn note_written<E: Env>(inner: &Inner<E>, node: &Node<E>, range: Range<u64>) {
-    node.with_cached(|cached| apply_write(inner, cached, range));
-}
-
-fn apply_write<E: Env>(inner: &Inner<E>, cached: &mut Cached, range: Range<u64>) {
-    let (now, inode) = (inner.shared.now(), &mut cached.now.inode);
-    let known = inner.shared.known_stored_bytes(inode);
-    inode.set_dense(known.is_some() && range.start <= inode.size.max(inner.shared.first_block()));
-    inode.size = inode.size.max(range.end);
-    // Too much if the write has replaced data. The last close has it measured again.
-    cached.stored_bytes = known
-        .or(cached.stored_bytes)
-        .map(|before| rounded((before + range.end - range.start).min(inode.size)));
-    inode.modified = now;
-    inode.mark_changed(now);
-}
-
-/// Stores a small write that begins in the first block as one transaction with its size, so the file needs no mark.
-/// False: nothing was changed, and the write has to take the usual steps.
-async fn write_together<E: Env>(
-    inner: &Inner<E>,
-    node: &Node<E>,
-    offset: u64,
-    (head, tail): (&[u8], &[u8]),
-) -> Result<bool, FsError> {
-    let (array, start) = (node.open_handle()?.0.array.clone(), inner.shared.first_block());
-    let ordinal = node.0.at.borrow().address()?.ordinal;
-    // A transaction of two vpools costs more than the mark.
-    if !array
-        .steps_to_write(start, tail)
-        .await
-        .is_ok_and(|steps| steps.iter().all(|step| step.at.ordinal == ordinal))
-    {
-        return Ok(false);
-    }
-    let _one = node.0.storing.acquire().await;
-    let apply = |cached: &mut Cached| {
-        cached.now.write_first(offset, head);
-        apply_write(inner, cached, offset..start + tail.len() as u64);
-    };
-    let clean = |cached: &mut Cached| (cached.stored.as_ref() == Some(&cached.now)).then(|| cached.clone());
-    let Some(mut after) = node.with_cached(clean).flatten() else { return Ok(false) };
-    let before = after.now.clone();
-    apply(&mut after);
-    let may_be_made = Cell::new(false);
-    let put = async || {
-        let steps = array.steps_to_write(start, tail).await?;
-        let put = storing::replace_entry(inner, node, (&before, &after.now), steps).await;
-        may_be_made.update(|earlier| {
-            earlier || matches!(&put, Err(FsError::Storage(error)) if !error.nothing_changed())
-        });
-        put
-    };
-    match patiently(&inner.env, put).await {
-        Ok(()) => {}
-        Err(_) if !may_be_made.get() => return Ok(false),
-        Err(error) => {
-            inner.fail(node, error.clone());
-            return Err(error);
-        }
-    }
-    node.0.changed_at.set(inner.leases.stamp());
-    node.with_cached(|cached| {
-        cached.stored = Some(after.now.clone());
-        // Otherwise another call has changed the cached entry meanwhile, and stores it next.
-        match cached.now == before {
-            true => (cached.now, cached.stored_bytes) = (after.now, after.stored_bytes),
-            false => apply(cached),
-        }
+    let (now, first_block) = (inner.shared.now(), inner.shared.first_block());
+    node.with_cached(|Cached { now: contents, stored_bytes, .. }| {
+        let inode = &mut contents.inode;
+        let known = inner.shared.known_stored_bytes(inode);
+        inode.set_dense(known.is_some() && range.start <= inode.size.max(first_block));
+        inode.size = inode.size.max(range.end);
+        // Too much if the write has replaced data. The last close has it measured again.
+        *stored_bytes =
+            known.or(*stored_bytes).map(|before| rounded((before + range.end - range.start).min(inode.size)));
+        inode.modified = now;
+        inode.mark_changed(now);
     });
-    Ok(true)
 }
 
 /// Stores a write from front to back: `head` with the entry, and `tail` in the array.
@@ -210,17 +148,8 @@ async fn write_at_once<E: Env>(
     let _waking = Waking(&inner.unstored.stored);
     // The lease is not given back, and the mark stays, while it lasts. The cached inode has the size, and `fail` handles doubts.
     let write = data.state.begin(Event::BeginWrite).or_else(Event::Wrote(0));
-    // With write-back, a store may have to draw on the credit.
-    let is_small = !inner.options.write_back && head.len() + tail.bytes.len() <= TOGETHER_BYTES_MAX;
-    if is_small
-        && !head.is_empty()
-        && !tail.bytes.is_empty()
-        && Box::pin(write_together(inner, node, offset, (head, tail.bytes))).await?
-    {
-        return Ok(head.len() + tail.bytes.len());
-    }
     if !head.is_empty() {
-        node.with_cached(|cached| cached.now.write_first(offset, head));
+        node.write_first(offset, head);
         note_written(inner, node, offset..start);
     }
     if tail.bytes.is_empty() {
