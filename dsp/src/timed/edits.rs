@@ -16,7 +16,7 @@ use crate::{
     attributes::xattrs,
     directory::{Place, entry::Read, making, making::beside, path::check_name},
     error::shown,
-    file::FILE_BYTES_MAX,
+    file::{FILE_BYTES_MAX, state::Phase},
     format::{
         folder::{NameChange, OWN_DKEY, PARTS, Touch, alive, subfolder},
         inode::{ALL, InodeInternals, akeys_without_data, records_of},
@@ -172,13 +172,20 @@ impl<T: Store> File<T> {
         // It has not been linked.
         let is_there =
             |entry: &Read<T>| (entry.at.document.id(), &entry.at.dkey) == (place.document.id(), &place.dkey);
-        let sole =
-            self.0.as_sole_writer().filter(|(entry, _)| self.0.remembered.is_whole() && is_there(entry));
+        // After an edit that was refused, it is finished again. Any write since then has left the phase `Clean`.
+        let is_idle = self.0.state.phase() == Phase::Clean && !self.0.state.has_writes_in_flight();
+        let again = || self.0.remembered.as_finished().filter(|_| is_idle);
+        let sole = self
+            .0
+            .as_sole_writer()
+            .or_else(again)
+            .filter(|(entry, _)| self.0.remembered.is_whole() && is_there(entry));
         let (entry, sole_size) = match sole.and_then(|(entry, size)| Some((entry.after(&[])?, size))) {
             Some((entry, size)) => (entry, Some(size)),
             None => (self.0.shared.read_existing(&place, Some(self.object()), Epoch::MAX, &ALL).await?, None),
         };
         self.0.forget_writes();
+        self.0.remembered.note_finished(sole_size);
         let (directory, name) = (self.0.parent(&entry.at)?, entry.at.dkey.clone());
         Ok(Seen { directory, name, entry: Some(entry), reserved: Cell::default(), sole_size })
     }

@@ -21,13 +21,15 @@ pub(crate) struct Remembered<T> {
     changed: Cell<u64>,
     /// The last read has found a change of somebody else. A refusal costs more than a read, so each change reads first.
     is_contended: Cell<bool>,
+    /// The size with which its sole writer has finished the file. It ends with any change of the entry.
+    finished: Cell<Option<u64>>,
 }
 
 impl<T> Remembered<T> {
     /// For a file that was seen with this time of change.
     pub(crate) fn new(changed: u64) -> Self {
-        let (entry, is_whole, is_contended) = Default::default();
-        Self { entry, is_whole, changed: Cell::new(changed), is_contended }
+        let (entry, is_whole, is_contended, finished) = Default::default();
+        Self { entry, is_whole, changed: Cell::new(changed), is_contended, finished }
     }
 
     /// The entry for the next change, unless it is better to read it.
@@ -50,6 +52,7 @@ impl<T> Remembered<T> {
     /// This mount has changed the entry to this one.
     pub(crate) fn note_written(&self, entry: Option<Read<T>>) {
         entry.iter().for_each(|entry| self.changed.set(entry.inode.changed));
+        self.finished.take();
         self.entry.replace(entry.map(Rc::new));
     }
 
@@ -62,6 +65,15 @@ impl<T> Remembered<T> {
     /// This handle has marked the file. Nobody else is writing it.
     pub(crate) fn note_uncontended(&self) {
         self.is_contended.set(false);
+    }
+
+    pub(crate) fn note_finished(&self, size: Option<u64>) {
+        self.finished.set(size);
+    }
+
+    /// The marked entry and the size of a file that its sole writer has finished.
+    pub(crate) fn as_finished(&self) -> Option<(Rc<Read<T>>, u64)> {
+        self.entry().zip(self.finished.get())
     }
 
     /// Whether the entry has all its records.
