@@ -111,7 +111,8 @@ for line in sys.stdin: print(file.write(65536, line.encode()))"""
     times = []
     with subprocess.Popen([sys.executable, "-uc", program], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
         for _ in range(2):
-            time.sleep(0.05)
+            # Until a file's time is stored, it counts in ticks of 100 ms.
+            time.sleep(0.11)
             writer.stdin.write(b"line\n")
             writer.stdin.flush()
             assert writer.stdout.readline()

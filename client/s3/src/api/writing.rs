@@ -115,6 +115,8 @@ impl Call {
         if self.exchange.is_form.get() {
             check_form(&input)?;
             refuse_other_checksums!(input);
+            // `s3s` states no length for an empty file.
+            input.content_length.get_or_insert(0);
         }
         let usual =
             input.checksum_algorithm.as_ref().map(|name| Algorithm::parse(name.as_str())).transpose()?;
