@@ -109,7 +109,9 @@ file = daos.connect().pool("tank").open("{alone.label}").mount().open("/image", 
 for line in sys.stdin: print(file.write(65536, line.encode()))"""
     environment = {**alone.engine.environment, "PYTHONPATH": str(python_site)}
     times = []
-    with subprocess.Popen([sys.executable, "-uc", program], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+    with subprocess.Popen(
+        [sys.executable, "-uc", program], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as writer:
         for _ in range(2):
             # Until a file's time is stored, it counts in ticks of 100 ms.
             time.sleep(0.11)
