@@ -62,7 +62,7 @@ pub fn stack<E: Env>() {
         history::PathChanges<E>: next;
         fs::mount::Mount<E>: append change close create create_unnamed end flush link list lock lookup make
             open punch read rename rmdir seek stat store_all sync sync_all test_lock unlink unlock write
-            write_bytes xattrs;
+            write_bytes xattrs lock_for_one_mount prepare_write;
         Client<E>: pool_connect pool_redundancy system_call_to;
         Pool<E>: container_create container_create_posix_with container_open container_promote
             vpools_per_target;
