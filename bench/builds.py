@@ -54,6 +54,13 @@ def tree_of(build: str) -> Path:
     return tree
 
 
+def build_in(tree: Path, *chosen: str) -> Path:
+    """The folder with the release build of a clone. A newer compiler has lints that an old commit would deny."""
+    flags = f"{os.environ.get('RUSTFLAGS', '')} --cap-lints=allow"
+    run("cargo", "build", "--quiet", "--release", *chosen, folder=tree, CARGO_TARGET_DIR=str(tree / "target"), RUSTFLAGS=flags)
+    return tree / "target/release"
+
+
 def programs_of(build: str, names: Sequence[str] = BENCHMARK_PROGRAMS) -> Path:
     """A folder with these programs. `build` is that folder, or a commit of which only they are built."""
     if Path(build).is_dir():
@@ -65,5 +72,4 @@ def programs_of(build: str, names: Sequence[str] = BENCHMARK_PROGRAMS) -> Path:
     chosen = [*(f"--package={package}" for package in PACKAGES), *(f"--bin={name}" for name in names if name != LIBRARY)]
     chosen += ["--package=daos-capi", "--lib"] * (LIBRARY in names)
     chosen += ["--package=daos-s3"] * ("daos_s3" in names)
-    run("cargo", "build", "--quiet", "--release", *chosen, folder=tree, CARGO_TARGET_DIR=str(tree / "target"))
-    return tree / "target/release"
+    return build_in(tree, *chosen)

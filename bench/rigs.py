@@ -40,8 +40,7 @@ def programs_of(build: str) -> Path:
         shutil.copy(REPOSITORY / "bench/src/bin/transfers.rs", source)
     print(f"building {build} in {tree} (some minutes, once)", file=sys.stderr)
     chosen = (f"--package={package}" for package in PACKAGES)
-    builds.run("cargo", "build", "--quiet", "--release", *chosen, folder=tree, CARGO_TARGET_DIR=str(tree / "target"))
-    return tree / "target/release"
+    return builds.build_in(tree, *chosen)
 
 
 def thread_seconds(pid: int) -> dict[int, float]:

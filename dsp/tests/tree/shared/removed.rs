@@ -131,12 +131,15 @@ fn a_linked_file_that_is_opened_beside_the_mounts_own_unlink_stays() {
     let cluster = Cluster::new(2, 3);
     cluster.run(&cluster.client(), |tree| async move {
         let (other, mut opened) = (tree.remount().await, 0);
+        // Before the mount begins: changes through its own handle recall none of its leases.
+        for round in 0..200 {
+            write_linked(&tree, "/file").await;
+            other.rename("/file", format!("/file{round}")).await.expect("moved");
+        }
         let mount = mount(&tree, false);
         let root = mount.root();
         for round in 0..200 {
             let name = format!("file{round}");
-            write_linked(&tree, "/file").await;
-            other.rename("/file", format!("/{name}")).await.expect("moved");
             let open = async {
                 pause(&tree, 1000).await;
                 let (file, _) = mount.lookup(&root, name.as_bytes()).await.expect("an answer").0?;
