@@ -116,6 +116,8 @@ def count_durable(programs: Path, copies: int, scratch: Path) -> dict[str, float
         run(programs / "dmg", "pool", "create", "perf", "--size=256MiB", DAOS_DIR=folder)
         if copies:
             _wait_for_copies(programs, folder)
+        # A new primary has too much to do to step through, until it has settled after 3 s.
+        time.sleep(4)
         pids = [int(Path(folder, f"{rank}.pid").read_text()) for rank in range(1 + copies)]
         client = Poller(_hold_client(stack, programs, "kv-update-durable", folder))
         client.thread.run_until_open(f"/proc/{pids[0]}/")
@@ -190,8 +192,6 @@ def _wait_for_copies(programs: Path, folder: str) -> None:
         answer = subprocess.check_output([programs / "dmg", "-j", f"--dir={folder}", "pool", "query", "perf"])
         copies = json.loads(answer)["response"]["copies"]
         if copies.get("data_may_fail", copies["may_fail"]):
-            # The primary settles with its copy after 3 s.
-            time.sleep(4)
             return
         time.sleep(0.5)
     fail("the pool has not got its copy within a minute")
