@@ -129,7 +129,8 @@ def test_python_ends_its_writing_of_a_file(alone, daos):
         for size in (200_000, 10):
             with container.mount().open("/file", "w") as file:
                 file.write(0, b"x" * size)
-            time.sleep(0.05)
+            # Changes within one tick of 100 ms share an epoch, and so are one version.
+            time.sleep(0.11)
     # A file that is being written has no version.
     assert "200000" in engine.run("daos", "filesystem", "versions", url).stdout
 
