@@ -1,5 +1,6 @@
-"""The libraries of batch jobs, on two mounts of one container."""
+"""The libraries of batch jobs, on two mounts of one container, and PyTorch's checkpoints without a mount."""
 
+import signal
 import subprocess
 
 import pytest
@@ -41,3 +42,54 @@ def test_distributed_checkpoints_of_pytorch(home, models, folder, monkeypatch):
     finally:
         for rank in ranks:
             rank.kill()
+
+
+@pytest.fixture
+def torch_job(engine, models, python_site, folder):
+    """Runs a scenario of torch_checkpoints.py with some ranks, and returns their exit codes."""
+    engine.run("daos", "container", "create", "tank", "steps", "--transactional")
+    environment = {**engine.environment, "PYTHONPATH": str(python_site), "GLOO_SOCKET_IFNAME": "lo"}
+
+    def run(scenario, ranks):
+        command = [*models[:2], SOURCES / "torch_checkpoints.py", scenario, folder / scenario, str(ranks)]
+        processes = [subprocess.Popen([*command, str(rank)], env=environment) for rank in range(ranks)]
+        try:
+            return [process.wait(TIMEOUT_SECONDS) for process in processes]
+        finally:
+            for process in processes:
+                process.kill()
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("scenario", "ranks"),
+    [
+        ("odd_tensors", 1),
+        ("default_name", 1),
+        ("lost_epoch", 1),
+        ("overlapping_saves", 1),
+        ("few_copies", 1),
+        ("no_collectives", 2),
+        ("plan_caching", 2),
+        ("async_saves", 2),
+        ("ranks_agree", 2),
+        ("replaced_loads", 2),
+    ],
+)
+def test_torch_checkpoint(torch_job, scenario, ranks):
+    assert torch_job(scenario, ranks) == [0] * ranks
+
+
+@pytest.mark.parametrize("victim", [0, 1])
+def test_torch_checkpoint_of_a_killed_rank(torch_job, victim):
+    codes = torch_job(f"kill_rank_{victim}", 2)
+    assert codes[victim] == -signal.SIGKILL and codes[1 - victim] != 0
+    assert torch_job("resume", 2) == [0, 0]
+
+
+def test_torch_example_of_the_manual(engine, models, python_site):
+    engine.run("daos", "container", "create", "tank", "steps", "--transactional")
+    page = (REPOSITORY / "docs/checkpoints.md").read_text()
+    (example,) = [block.split("```")[0] for block in page.split("```python\n") if block.startswith("import torch")]
+    engine.run(*models[:2], "-c", example, env={**engine.environment, "PYTHONPATH": str(python_site)})
