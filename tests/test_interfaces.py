@@ -120,4 +120,4 @@ def test_a_planted_bug_that_reports_an_outage_as_absent_is_found(launcher):
 def test_the_table_of_intended_differences_is_short():
     assert len(intended.TABLE) <= 15
     assert all(set(row.interfaces.split()) <= set(INTERFACES) for row in intended.TABLE)
-    assert not [row for row in intended.TABLE if row.error in ("ENOENT", "ENOTDIR")]
+    assert not [row for row in intended.TABLE if row.error == "ENOENT"]

@@ -59,6 +59,11 @@ class Adapter:
         self.send(call, folder)
         return self.receive()
 
+    def children_seconds(self) -> float:
+        """The processor time of the commands that it has run, in steps of a clock tick."""
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
+        return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+
     def end(self) -> None:
         with suppress(BrokenPipeError):
             self.requests.close()

@@ -54,6 +54,7 @@ ARGUMENTS = {
     "remove": ("path",),
     "remove_tree": ("path",),
     "move": ("path", "to"),
+    "move_without_copying": ("path", "to"),
     "rename": ("path", "to"),
     "symlink": ("target", "path"),
     "readlink": ("path",),
@@ -80,7 +81,23 @@ ARGUMENTS = {
     "fault": ("mode", "value", "length"),
 }
 ON_OPEN_FILES = frozenset({"write", "append", "read", "resize", "size", "close"})
-READING = frozenset("read size read_file read_range read_many readlink stat lstat exists isdir isfile list find".split())
+READING = frozenset(
+    [
+        "read",
+        "size",
+        "read_file",
+        "read_range",
+        "read_many",
+        "readlink",
+        "stat",
+        "lstat",
+        "exists",
+        "isdir",
+        "isfile",
+        "list",
+        "find",
+    ]
+)
 
 
 @dataclass(frozen=True, repr=False)

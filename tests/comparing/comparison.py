@@ -100,14 +100,16 @@ class Comparison:
         """Links and `..` must not lead a call out of the folder of its sequence."""
         place = self.local
         for name in path.split("/"):
-            place = os.path.realpath(f"{place}/{name}") if name == ".." or os.path.islink(f"{place}/{name}") else f"{place}/{name}"
+            place = (
+                os.path.realpath(f"{place}/{name}") if name == ".." or os.path.islink(f"{place}/{name}") else f"{place}/{name}"
+            )
             if not f"{place}/".startswith(f"{self.local}/"):
                 return False
         return True
 
     def _step(self, call: Call, fault: Call | None) -> None:
         rows = intended.rows_for(self.stage.interface.name, self._case(call)) if call.caller != OUTSIDER else []
-        if any(not row.error and not row.instead for row in rows):
+        if not all(row.is_compared for row in rows):
             return
         if call.name == "open" and call.slot in self.open_files:
             self._close(call.slot)
@@ -122,15 +124,15 @@ class Comparison:
         local_call = next((replace(call, name=row.instead) for row in rows if row.instead), call)
         if self.stage.has_faults and got.error and not got.means_absent and call.caller != OUTSIDER:
             return self._follow_failure(local_call, got)
-        before = self._local_tree() if call.name == "remove_tree" else {}
+        before = self._local_tree() if got.error and any(row.may_do_less for row in rows) else None
         expected = self._ask_reference(local_call)
         if call.name == "open" and not (got.error and expected.error):
             # A failed open is closed too, which adapters refuse without harm.
             inode = 0 if expected.error else os.stat(self._case(call).path.rstrip("/")).st_ino
             self.open_files[call.slot] = call.caller, inode
         self._compare_answers(call, expected, got)
-        if call.name == "remove_tree" and got.error == "EPERM":
-            self._compare_refused_removal(before)
+        if before:
+            self._compare_partial_work(call, before)
 
     def _ask_tested(self, call: Call, fault: Call | None) -> Answer:
         adapter = self.stage.tested[call.caller]
@@ -178,13 +180,16 @@ class Comparison:
         if found := mismatch(self._local_tree(), self._tested_tree()):
             raise Difference(f"{when}: {found[0]}", found[1])
 
-    def _compare_refused_removal(self, before: Snapshot) -> None:
-        """A removal may end at its first protected entry, so the order of a listing decides what else stays."""
-        after, found = self._local_tree(), self._tested_tree()
-        if not (differing := mismatch(after, found)):
+    def _compare_partial_work(self, call: Call, before: Snapshot) -> None:
+        after = self._local_tree()
+        # fsspec's local file system ends a removal at its first error, so the order of its listing decides what stays.
+        is_unordered = call.name == "remove_tree" and self.stage.interface.is_fsspec
+        if after == before and not is_unordered:
             return
-        if self.stage.interface.reference == "posix:Posix" and not is_between(before, after, found, tears_files=False):
-            raise Difference(f"after a refused remove_tree: {differing[0]}", differing[1])
+        if not (differing := mismatch(after, found := self._tested_tree())):
+            return
+        if not is_between(before, {} if is_unordered else after, found, tears_files=False):
+            raise Difference(f"after a refused {call.name}: {differing[0]}", differing[1])
         raise Finished
 
     def _follow_failure(self, call: Call, got: Answer) -> None:
@@ -211,8 +216,7 @@ class Comparison:
         after = self._local_tree()
         if not (differing := mismatch(after, found)):
             return
-        is_fsspec = self.stage.interface.reference != "posix:Posix"
-        divisible, writing = (DIVISIBLE_IN_FSSPEC, WRITING_IN_FSSPEC) if is_fsspec else (DIVISIBLE, WRITING)
+        divisible, writing = (DIVISIBLE_IN_FSSPEC, WRITING_IN_FSSPEC) if self.stage.interface.is_fsspec else (DIVISIBLE, WRITING)
         if call.name in divisible and is_between(before, after, found, call.name in writing):
             raise Finished
         raise Difference(f"after a failed {call.name}: {differing[0]}", f"{call} gives {got.error}, and then {differing[1]}")

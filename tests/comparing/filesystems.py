@@ -95,6 +95,17 @@ class Local(Calls):
     def move(self, path: str, to: str) -> None:
         self.fs.mv(path, to, recursive=True)
 
+    def move_without_copying(self, path: str, to: str) -> None:
+        """The local `mv`, but `shutil.move` would copy after any error of `rename`."""
+        path, to = path.rstrip("/"), to.rstrip("/")
+        os.makedirs(os.path.dirname(to), exist_ok=True)
+        is_same = os.path.exists(path) and os.path.exists(to) and os.path.samefile(path, to) and not os.path.islink(path)
+        if os.path.isdir(to) and not is_same:
+            to = f"{to}/{os.path.basename(path)}"
+            if os.path.exists(to):
+                raise FileExistsError(to)
+        os.rename(path, to)
+
     def symlink(self, target: str, path: str) -> None:
         self.fs.symlink(target, path)
 

@@ -25,17 +25,17 @@ class Case:
         return f"{self.folder}/{self.call.path}"
 
     @property
-    def to(self) -> str:
-        return f"{self.folder}/{self.call.to}"
+    def new_path(self) -> str:
+        return f"{self.folder}/{self.call.to or self.call.path}".rstrip("/")
 
     @property
     def is_open(self) -> bool:
-        return os.path.isfile(self.path) and os.stat(self.path).st_ino in self.open_files
+        return os.path.isfile(self.new_path) and os.stat(self.new_path).st_ino in self.open_files
 
 
 @dataclass(frozen=True)
 class Intended:
-    """A row applies to the `calls` of `interfaces` for which `when` holds. With neither `error` nor `instead`, they are not compared."""
+    """A row applies to the `calls` of `interfaces` for which `when` holds. If it has no other field, they are left out."""
 
     sentence: str
     interfaces: str
@@ -45,9 +45,17 @@ class Intended:
     error: str = ""
     # The reference makes this call instead.
     instead: str = ""
+    # If both sides fail alike, the interface may have done less than the reference.
+    may_do_less: bool = False
+
+    @property
+    def is_compared(self) -> bool:
+        return bool(self.error or self.instead or self.may_do_less)
 
 
 LIBRARIES = "rust dfs dfs_sys python"
+OPENING_IN_C = "open write_file read_file"
+MAKING_IN_FSSPEC = "open write_file append_file create_file put_file touch copy move"
 
 TABLE = (
     Intended(
@@ -63,8 +71,62 @@ TABLE = (
         "makedirs",
         instead="makedirs_with_one_mode",
     ),
+    Intended(
+        "A call that fails may leave fewer new parent folders behind.",
+        f"{LIBRARIES} daos fsspec",
+        f"makedirs {MAKING_IN_FSSPEC}",
+        may_do_less=True,
+    ),
+    Intended(
+        "A recursive removal may end at the first entry that `chattr` protects.",
+        f"{LIBRARIES} daos fsspec mount",
+        "remove_tree",
+        may_do_less=True,
+    ),
+    Intended(
+        "Rust's `remove_tree` takes only folders, as `shutil.rmtree` does. For a file or link it fails with `ENOTDIR`.",
+        "rust",
+        "remove_tree",
+        lambda case: os.path.isfile(case.path) or os.path.islink(case.path.rstrip("/")),
+        error="ENOTDIR",
+    ),
+    Intended(
+        "Opening a folder as a file in C fails with `EINVAL`, instead of `EISDIR`.",
+        "dfs dfs_sys",
+        OPENING_IN_C,
+        lambda case: os.path.isdir(case.path),
+        error="EINVAL",
+    ),
+    Intended(
+        "`dfs_open` of a file fails with `EINVAL` if the name is a link. `dfs_lookup` and `dfs_sys_open` follow links.",
+        "dfs",
+        OPENING_IN_C,
+        lambda case: os.path.islink(case.path),
+        error="EINVAL",
+    ),
+    Intended(
+        "fsspec's `mv` within a container is one rename. If that fails, it does not copy and remove instead.",
+        "fsspec",
+        "move",
+        instead="move_without_copying",
+    ),
+    Intended(
+        "If the parent of a new file is a file, fsspec raises `NotADirectoryError` instead of `FileExistsError`.",
+        "fsspec",
+        MAKING_IN_FSSPEC,
+        lambda case: os.path.isfile(os.path.dirname(case.new_path)),
+        error="ENOTDIR",
+    ),
+    Intended(
+        "fsspec's `pipe_file` and `put_file` replace a file whole. Its open files and other hard links may keep the old bytes.",
+        "fsspec",
+        "write_file put_file",
+        lambda case: case.is_open or os.path.isfile(case.new_path) and os.stat(case.new_path).st_nlink > 1,
+    ),
 )
 
 
 def rows_for(interface: str, case: Case) -> list[Intended]:
-    return [row for row in TABLE if interface in row.interfaces.split() and case.call.name in row.calls.split() and row.when(case)]
+    return [
+        row for row in TABLE if interface in row.interfaces.split() and case.call.name in row.calls.split() and row.when(case)
+    ]

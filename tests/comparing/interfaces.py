@@ -33,6 +33,10 @@ class Interface:
     def calls(self) -> frozenset[str]:
         return frozenset(self.call_names.split())
 
+    @property
+    def is_fsspec(self) -> bool:
+        return self.call_names == FSSPEC
+
     def fitted(self, call: Call) -> Call | None:
         """The call as this interface or the outsider can make it, if either can."""
         if call.name not in self.calls:
@@ -54,7 +58,11 @@ INTERFACES = {
         Interface("python", "library:Library", POSIX, "handle"),
         replace(LOCAL_FSSPEC, name="fsspec", adapter="filesystems:Daos", way="url"),
         Interface(
-            "daos", "command_line:CommandLine", f"{COMMON} append_file remove remove_tree move lstat", "url", takes_permissions=False
+            "daos",
+            "command_line:CommandLine",
+            f"{COMMON} append_file remove remove_tree move lstat",
+            "url",
+            takes_permissions=False,
         ),
         MOUNT,
     )

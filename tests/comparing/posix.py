@@ -36,7 +36,9 @@ def _stat(found: os.stat_result) -> Stat:
 
 
 def _opened(path: str, mode: str, permissions: int = DEFAULT) -> io.FileIO:
-    return io.FileIO(path, mode, opener=lambda path, flags: os.open(path, flags, 0o666 if permissions == DEFAULT else permissions))
+    return io.FileIO(
+        path, mode, opener=lambda path, flags: os.open(path, flags, 0o666 if permissions == DEFAULT else permissions)
+    )
 
 
 class Posix(Calls):

@@ -33,7 +33,9 @@ def shrink(calls: list[Call], fails: Callable[[list[Call]], bool], seconds: floa
 
 def _simplifications() -> Iterator[Callable[[Call], Call]]:
     def of_paths(change: Callable[[str], str]) -> Callable[[Call], Call]:
-        return lambda call: replace(call, **{name: change(path) for name in ("path", "to", "target") if (path := getattr(call, name))})  # type: ignore[arg-type]
+        return lambda call: replace(
+            call, path=call.path and change(call.path), to=call.to and change(call.to), target=call.target and change(call.target)
+        )
 
     plain = {name: f"e{number}" for number, name in enumerate(ODD_NAMES)}
     yield lambda call: replace(call, caller=0)

@@ -7,18 +7,20 @@ import errno
 import functools
 import importlib
 import os
+import shutil
 import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 # fsspec raises some of these without a number.
-ERRNOS = {
+ERRNOS: dict[type[Exception], int] = {
     FileNotFoundError: errno.ENOENT,
     FileExistsError: errno.EEXIST,
     IsADirectoryError: errno.EISDIR,
     NotADirectoryError: errno.ENOTDIR,
     PermissionError: errno.EPERM,
+    shutil.Error: errno.EEXIST,
 }
 # Mode, owner, group, size, and the time of the last change.
 Stat = tuple[int, int, int, int, float]
