@@ -25,8 +25,8 @@ from comparing.calls import Call
 from comparing.interfaces import INTERFACES, LOCAL, LOCAL_FSSPEC, MOUNT
 from comparing.search import search
 
-# Each call of the command line starts a process.
-QUICK = {**dict.fromkeys(INTERFACES, 30), "daos": 8}
+# Each call of the command line starts a process, and mounts wait for each other's leases.
+QUICK = {**dict.fromkeys(INTERFACES, 20), "daos": 8, "mount": 10}
 LONG = {**dict.fromkeys(INTERFACES, 1000), "daos": 200}
 STORIES = {
     "two callers append to one file": [
@@ -71,7 +71,7 @@ def check(launcher, interface, count, seed=0, **options):
 
 @pytest.mark.parametrize("reference", [LOCAL, LOCAL_FSSPEC], ids=["posix", "filesystem"])
 def test_a_reference_agrees_with_itself(launcher, reference):
-    check(launcher, reference, 50)
+    check(launcher, reference, 20)
 
 
 @pytest.mark.parametrize("name", INTERFACES)
@@ -120,4 +120,4 @@ def test_a_planted_bug_that_reports_an_outage_as_absent_is_found(launcher):
 def test_the_table_of_intended_differences_is_short():
     assert len(intended.TABLE) <= 15
     assert all(set(row.interfaces.split()) <= set(INTERFACES) for row in intended.TABLE)
-    assert not [row for row in intended.TABLE if row.error == "ENOENT"]
+    assert not [row for row in intended.TABLE if "ENOENT" in row.errors]

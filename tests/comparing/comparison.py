@@ -12,7 +12,7 @@ from comparing.calls import ON_OPEN_FILES, OUTSIDER, READING, Answer, Call
 from comparing.snapshots import Snapshot, is_between, mismatch, snapshot
 from comparing.stage import Stage
 
-RECOVERY_SECONDS = 30
+RECOVERY_SECONDS = 20
 # Calls of which a fault may leave a part.
 WRITING = frozenset({"write", "append", "write_file", "append_file", "create_file", "put_file", "copy"})
 DIVISIBLE = WRITING | {"makedirs", "remove_tree"}
@@ -38,6 +38,9 @@ def compare(stage: Stage, calls: Sequence[Call], after_each_call: bool = False) 
     comparison = Comparison(stage, with_acls=any(call.name == "set_default_acl" for call in calls))
     try:
         difference = comparison.run(calls, after_each_call)
+        if difference and stage.has_faults:
+            # Its callers may never recover.
+            raise difference
         comparison.clean_up()
     except AdapterLost as error:
         stage.close()
@@ -119,7 +122,7 @@ class Comparison:
         got = self._ask_tested(call, fault)
         if call.name == "close":
             del self.open_files[call.slot]
-        elif got.error and any(row.error == got.error for row in rows):
+        elif any(got.error in row.errors.split() for row in rows):
             return
         local_call = next((replace(call, name=row.instead) for row in rows if row.instead), call)
         if self.stage.has_faults and got.error and not got.means_absent and call.caller != OUTSIDER:

@@ -3,6 +3,7 @@
 It has at most 15 rows. None may lose data, widen a mode or hide an error.
 """
 
+import errno
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -29,6 +30,14 @@ class Case:
         return f"{self.folder}/{self.call.to or self.call.path}".rstrip("/")
 
     @property
+    def lookup_error(self) -> int | None:
+        try:
+            os.stat(self.path.rstrip("/"))
+        except OSError as error:
+            return error.errno
+        return None
+
+    @property
     def is_open(self) -> bool:
         return os.path.isfile(self.new_path) and os.stat(self.new_path).st_ino in self.open_files
 
@@ -41,8 +50,8 @@ class Intended:
     interfaces: str
     calls: str
     when: Callable[[Case], object] = lambda _: True
-    # The interface may fail with this error, and must then change nothing.
-    error: str = ""
+    # The interface may fail with one of these errors, and must then change nothing.
+    errors: str = ""
     # The reference makes this call instead.
     instead: str = ""
     # If both sides fail alike, the interface may have done less than the reference.
@@ -50,7 +59,7 @@ class Intended:
 
     @property
     def is_compared(self) -> bool:
-        return bool(self.error or self.instead or self.may_do_less)
+        return bool(self.errors or self.instead or self.may_do_less)
 
 
 LIBRARIES = "rust dfs dfs_sys python"
@@ -63,7 +72,7 @@ TABLE = (
         "dfs dfs_sys",
         "open",
         lambda case: "a" in case.call.mode,
-        error="ENOTSUP",
+        errors="ENOTSUP",
     ),
     Intended(
         "Making a folder with its parents gives the requested mode to the parents too.",
@@ -88,21 +97,21 @@ TABLE = (
         "rust",
         "remove_tree",
         lambda case: os.path.isfile(case.path) or os.path.islink(case.path.rstrip("/")),
-        error="ENOTDIR",
+        errors="ENOTDIR",
     ),
     Intended(
         "Opening a folder as a file in C fails with `EINVAL`, instead of `EISDIR`.",
         "dfs dfs_sys",
         OPENING_IN_C,
         lambda case: os.path.isdir(case.path),
-        error="EINVAL",
+        errors="EINVAL",
     ),
     Intended(
         "`dfs_open` of a file fails with `EINVAL` if the name is a link. `dfs_lookup` and `dfs_sys_open` follow links.",
         "dfs",
         OPENING_IN_C,
         lambda case: os.path.islink(case.path),
-        error="EINVAL",
+        errors="EINVAL",
     ),
     Intended(
         "fsspec's `mv` within a container is one rename. If that fails, it does not copy and remove instead.",
@@ -115,7 +124,21 @@ TABLE = (
         "fsspec",
         MAKING_IN_FSSPEC,
         lambda case: os.path.isfile(os.path.dirname(case.new_path)),
-        error="ENOTDIR",
+        errors="ENOTDIR",
+    ),
+    Intended(
+        "fsspec's `rm` and `mv` refuse a path that ends with `.` or `..`.",
+        "fsspec",
+        "remove remove_tree move",
+        lambda case: any(os.path.basename(path.rstrip("/")) in (".", "..") for path in case.call.paths),
+        errors="EINVAL EBUSY",
+    ),
+    Intended(
+        "fsspec raises an error for a name that is too long, or a loop of links, where its local file system reports no file.",
+        "fsspec",
+        "exists isdir isfile find copy",
+        lambda case: case.lookup_error in (errno.ENAMETOOLONG, errno.ELOOP),
+        errors="ENAMETOOLONG ELOOP",
     ),
     Intended(
         "fsspec's `pipe_file` and `put_file` replace a file whole. Its open files and other hard links may keep the old bytes.",
