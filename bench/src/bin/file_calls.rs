@@ -195,8 +195,7 @@ async fn connect(client: &Client, (pool, container): (&str, &str)) -> Result<(Co
 
 async fn append(file: &File, mut data: &[u8]) -> Result<(), FsError> {
     while !data.is_empty() {
-        let piece = &data[..data.len().min(daos::fs::APPEND_BYTES_MAX)];
-        let range = file.append(IoBuffer::copy_of(piece)).await.1?;
+        let range = file.append(IoBuffer::copy_of(data)).await.1?;
         data = &data[(range.end - range.start) as usize..];
     }
     Ok(())
