@@ -29,6 +29,12 @@ from comparing.search import search
 QUICK = {**dict.fromkeys(INTERFACES, 20), "daos": 8, "mount": 10}
 LONG = {**dict.fromkeys(INTERFACES, 1000), "daos": 200}
 STORIES = {
+    "a protected folder is renamed over a link": [
+        Call("mkdir", path="c"),
+        Call("symlink", target="a", path="b"),
+        Call("chattr", path="c", mode="i"),
+        Call("rename", path="c", to="b"),
+    ],
     "two callers append to one file": [
         Call("open", path="log", mode="a"),
         Call("open", caller=1, slot=1, path="log", mode="a"),

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from comparing.calls import Call
+from comparing.posix import has_flag
 
 
 @dataclass(frozen=True)
@@ -36,6 +37,11 @@ class Case:
         except OSError as error:
             return error.errno
         return None
+
+    @property
+    def is_protected(self) -> bool:
+        paths = (self.path.rstrip("/"), self.new_path)
+        return any(map(has_flag, (*paths, *map(os.path.dirname, paths))))
 
     @property
     def is_open(self) -> bool:
@@ -91,6 +97,13 @@ TABLE = (
         f"{LIBRARIES} daos fsspec mount",
         "remove_tree",
         may_do_less=True,
+    ),
+    Intended(
+        "If `chattr` forbids a removal or rename that would fail anyway, the call may report that other error instead of `EPERM`.",
+        f"{LIBRARIES} daos fsspec mount",
+        "rename move rmdir unlink remove",
+        lambda case: case.is_protected,
+        errors="ENOTDIR EISDIR ENOTEMPTY",
     ),
     Intended(
         "Rust's `remove_tree` takes only folders, as `shutil.rmtree` does. For a file or link it fails with `ENOTDIR`.",

@@ -6,6 +6,7 @@ import io
 import os
 import stat
 import struct
+from contextlib import ExitStack, suppress
 
 from comparing.calls import DEFAULT
 from comparing.worker import Calls, Names, Stat
@@ -14,12 +15,23 @@ FS_IOC_GETFLAGS, FS_IOC_SETFLAGS = 0x80086601, 0x40086602
 FLAGS = {"": 0, "i": 0x10, "a": 0x20}
 
 
+def _flags(file: int) -> int:
+    return int(struct.unpack_from("i", fcntl.ioctl(file, FS_IOC_GETFLAGS, bytes(8)))[0])
+
+
+def has_flag(path: str) -> bool:
+    """Whether `chattr` has set `i` or `a`. It is false if the path leads nowhere."""
+    with suppress(OSError), ExitStack() as stack:
+        stack.callback(os.close, file := os.open(path, os.O_RDONLY))
+        return bool(_flags(file) & sum(FLAGS.values()))
+    return False
+
+
 def set_flag(path: str, flag: str) -> None:
     """As `chattr`: sets `i` or `a`, and clears the other."""
     file = os.open(path, os.O_RDONLY)
     try:
-        (flags,) = struct.unpack_from("i", fcntl.ioctl(file, FS_IOC_GETFLAGS, bytes(8)))
-        fcntl.ioctl(file, FS_IOC_SETFLAGS, struct.pack("q", flags & ~sum(FLAGS.values()) | FLAGS[flag]))
+        fcntl.ioctl(file, FS_IOC_SETFLAGS, struct.pack("q", _flags(file) & ~sum(FLAGS.values()) | FLAGS[flag]))
     finally:
         os.close(file)
 
@@ -28,7 +40,9 @@ def set_default_acl(path: str, permissions: int) -> None:
     """Gives a folder a default ACL with these permissions, which also names a user."""
     owner, group, others = permissions >> 6, permissions >> 3 & 7, permissions & 7
     entries = ((0x01, owner, -1), (0x02, 6, 1234), (0x04, group, -1), (0x10, group, -1), (0x20, others, -1))
-    os.setxattr(path, "system.posix_acl_default", struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *one) for one in entries))
+    os.setxattr(
+        f"{path}/", "system.posix_acl_default", struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *one) for one in entries)
+    )
 
 
 def _stat(found: os.stat_result) -> Stat:
