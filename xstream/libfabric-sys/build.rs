@@ -7,7 +7,6 @@ use std::{env, path::PathBuf};
 /// symbols of the library are in `src/load.rs`.
 const FUNCTIONS: &[&str] = &[
     "daos_set_manual_progress",
-    "fi_allocinfo",
     "fi_domain",
     "fi_close",
     "fi_control",
@@ -43,10 +42,10 @@ fn main() {
     println!("cargo:rerun-if-changed=wrapper.h");
     // Nothing is linked: `src/load.rs` loads the library when it is wanted, by symbol versions that fit these headers.
     let library = pkg_config::Config::new()
-        .range_version("1.14".."3")
+        .range_version("1.17".."3")
         .cargo_metadata(false)
         .probe("libfabric")
-        .expect("development files of libfabric 1.14 to 2.x (Debian 12: apt-get install libfabric-dev)");
+        .expect("development files of libfabric 1.17 to 2.x (Debian 12: apt-get install libfabric-dev)");
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
     let wrappers = out.join("wrappers.c");
 
@@ -61,7 +60,6 @@ fn main() {
         .allowlist_recursively(true)
         // Flag and error macros; types come along with the functions that use them.
         .allowlist_var("FI_[A-Z0-9_]+")
-        .blocklist_function("fi_dupinfo")
         .allowlist_type(
             "fi_(info|fabric_attr|cq_(msg|data|err)_entry|wait_obj|cq_format|av_type|ep_type|threading|resource_mgmt)",
         );

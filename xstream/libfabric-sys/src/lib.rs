@@ -34,6 +34,5 @@ pub const FI_ADDR_UNSPEC: fi_addr_t = fi_addr_t::MAX;
 /// The version of the headers that these bindings were generated from, as [`fi_version`] would say it.
 pub const HEADER_VERSION: u32 = (FI_MAJOR_VERSION << 16) | FI_MINOR_VERSION;
 
-/// The version to ask [`fi_getinfo`] for: at most 1.17. So a build with newer headers behaves alike, and runs with that library too.
-pub const API_VERSION: u32 = if HEADER_VERSION < VERSION_1_17 { HEADER_VERSION } else { VERSION_1_17 };
-const VERSION_1_17: u32 = (1 << 16) | 17;
+/// The version to ask [`fi_getinfo`] for: 1.17. So a build with newer headers behaves alike, and runs with that library too.
+pub const API_VERSION: u32 = (1 << 16) | 17;

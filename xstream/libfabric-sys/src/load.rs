@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //!
-//! * Symbols are taken by the versions of libfabric 1.14 to 1.17 ([`VERSIONS`]), which libfabric 2 exports too. Its headers only
+//! * Symbols are taken by the versions of libfabric 1.17 ([`VERSIONS`]), which libfabric 2 exports too. Its headers only
 //!   append fields to the structures. Callers must not touch those fields, which may not be allocated.
 //! * The library stays loaded until the process ends: function pointers into it stay valid.
 //! * Loading leaves the process's signal handlers as they were.
@@ -18,11 +18,14 @@ use std::{
     sync::OnceLock,
 };
 
-use crate::bindings::{fi_fabric_attr, fi_info, fid_fabric};
+use crate::{
+    API_VERSION,
+    bindings::{fi_fabric_attr, fi_info, fid_fabric},
+};
 
 const LIBRARY: &CStr = c"libfabric.so.1";
 
-/// The versions of the symbols that belong to the structures in the headers of libfabric 1.14 to 1.17.
+/// The versions of the symbols that belong to the structures in the headers of libfabric 1.17.
 const VERSIONS: [&CStr; 3] = [c"FABRIC_1.0", c"FABRIC_1.1", c"FABRIC_1.3"];
 
 /// Signals whose handlers libraries that come along are known to replace.
@@ -97,11 +100,11 @@ fn open() -> Result<Library, LoadError> {
     // SAFETY: each symbol, by its version, has the type that the headers declare, which `Library` repeats (bindgen's
     // structures are the same ones).
     unsafe {
+        let version =
+            mem::transmute::<*mut c_void, unsafe extern "C" fn() -> u32>(symbol(c"fi_version", v1_0)?);
+        check_version(version())?;
         Ok(Library {
-            version: mem::transmute::<*mut c_void, unsafe extern "C" fn() -> u32>(symbol(
-                c"fi_version",
-                v1_0,
-            )?),
+            version,
             strerror: mem::transmute::<*mut c_void, unsafe extern "C" fn(c_int) -> *const c_char>(symbol(
                 c"fi_strerror",
                 v1_0,
@@ -119,6 +122,19 @@ fn open() -> Result<Library, LoadError> {
                 unsafe extern "C" fn(*mut fi_fabric_attr, *mut *mut fid_fabric, *mut c_void) -> c_int,
             >(symbol(c"fi_fabric", v1_1)?),
         })
+    }
+}
+
+/// `fi_getinfo` refuses an API above the library's own, and does not say why.
+fn check_version(found: u32) -> Result<(), LoadError> {
+    let shown = |version: u32| format!("{}.{}", version >> 16, version & 0xffff);
+    match found >= API_VERSION {
+        true => Ok(()),
+        false => Err(LoadError(format!(
+            "version {} was found, and {} or later is needed",
+            shown(found),
+            shown(API_VERSION)
+        ))),
     }
 }
 
@@ -174,14 +190,13 @@ pub unsafe fn fi_freeinfo(info: *mut fi_info) {
     unsafe { (library().freeinfo)(info) }
 }
 
-/// See `fi_dupinfo(3)`. A symbol of its own name, because libfabric's inline `fi_allocinfo` calls it.
+/// See `fi_allocinfo(3)`. The inline function of the headers needs a global `fi_dupinfo`, which would take the place of libfabric's own.
 ///
 /// # Safety
 /// As the manual page says.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn fi_dupinfo(info: *const fi_info) -> *mut fi_info {
-    // SAFETY: as the caller promised.
-    unsafe { (library().dupinfo)(info) }
+pub unsafe fn fi_allocinfo() -> *mut fi_info {
+    // SAFETY: for null it allocates an empty structure.
+    unsafe { (library().dupinfo)(ptr::null()) }
 }
 
 /// See `fi_fabric(3)`.
@@ -195,4 +210,16 @@ pub unsafe fn fi_fabric(
 ) -> c_int {
     // SAFETY: as the caller promised.
     unsafe { (library().fabric)(attributes, fabric, context) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_library_that_is_too_old_is_named() {
+        let refusal = check_version(1 << 16 | 16).expect_err("it is too old").to_string();
+        assert!(refusal.contains("version 1.16 was found, and 1.17 or later"), "{refusal}");
+        assert_eq!([1 << 16 | 17, 2 << 16].map(check_version), [Ok(()), Ok(())]);
+    }
 }
