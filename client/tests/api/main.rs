@@ -11,6 +11,7 @@ mod forged_trees;
 mod future_sizes;
 mod history;
 mod interrupted_undos;
+mod long_fetches;
 mod long_scans;
 mod pool_maps;
 mod reference;

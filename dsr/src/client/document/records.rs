@@ -164,7 +164,7 @@ fn is_data(piece: &ReadPiece) -> bool {
 }
 
 impl<E: Env> Document<Container<E>> {
-    /// Reads values and records of one dkey; one answer for each, in order. They are of one moment if one request can carry them.
+    /// Reads values and records of one dkey; one answer for each, in order. In a timed container they are of one moment.
     pub async fn read(
         &self,
         epoch: Epoch,
@@ -173,19 +173,63 @@ impl<E: Env> Document<Container<E>> {
     ) -> Result<Vec<Found>, DsrError> {
         let records = wanted.iter().map(Wanted::record).collect::<Result<Vec<_>, _>>()?;
         let read_all = async || {
-            let (at, mut found, mut left) = (self.shard(dkey)?, Vec::new(), vec![&records[..]]);
-            while let Some(some) = left.pop() {
-                match self.read_together(at, epoch, dkey, some).await? {
-                    Some(more) => found.extend(more),
-                    None => left.extend(some.chunks(some.len().div_ceil(2)).rev()),
-                }
+            let at = self.shard(dkey)?;
+            match self.read_together(at, epoch, dkey, &records).await? {
+                Some(found) => Ok(found),
+                None => self.read_of_one_moment(at, epoch, dkey, &records).await,
             }
-            Ok(found)
         };
         self.0.repeat(read_all).await
     }
 
-    /// `None` if there are several, and they are too much for one request.
+    /// Reads by several requests. That waits for the end of a tick only if the shard has changed in it.
+    #[boxed]
+    async fn read_of_one_moment(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        dkey: &[u8],
+        records: &[ReadRecord<'_>],
+    ) -> Result<Vec<Found>, DsrError> {
+        let (io, handle) = (self.0.targets().io(), self.0.targets().handle());
+        if epoch != Epoch::MAX || !handle.is_timed() {
+            return self.read_in_parts(at, epoch, dkey, records).await;
+        }
+        // Once its tick is over, each further change has a later epoch.
+        let newest = io.newest_change(at, epoch).await?;
+        if newest > Epoch::ZERO {
+            handle.settle(newest, false).await?;
+        }
+        let found = self.read_in_parts(at, epoch, dkey, records).await?;
+        if io.newest_change(at, epoch).await? == newest {
+            return Ok(found);
+        }
+        self.read_in_parts(at, handle.settle(Epoch::MAX, false).await?, dkey, records).await
+    }
+
+    async fn read_in_parts(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        dkey: &[u8],
+        records: &[ReadRecord<'_>],
+    ) -> Result<Vec<Found>, DsrError> {
+        let (mut found, mut left) =
+            (Vec::new(), Vec::from_iter(records.chunks(records.len().div_ceil(2)).rev()));
+        while let Some(some) = left.pop() {
+            if let &[ReadRecord::Extent { key, offset, length }] = some {
+                found.push(self.read_bytes(at, epoch, (dkey, key), offset, length).await?);
+                continue;
+            }
+            match self.read_together(at, epoch, dkey, some).await? {
+                Some(more) => found.extend(more),
+                None => left.extend(some.chunks(some.len().div_ceil(2)).rev()),
+            }
+        }
+        Ok(found)
+    }
+
+    /// `None` if they are too much for one request. A single value never is.
     async fn read_together(
         &self,
         at: ObjectAddress,
@@ -199,10 +243,9 @@ impl<E: Env> Document<Container<E>> {
         let is_empty = |record: &ReadRecord<'_>| matches!(record, ReadRecord::Extent { length: 0, .. });
         let fetched = match records {
             [] => return Ok(Some(Vec::new())),
-            &[ReadRecord::Extent { key, offset, length }] => {
-                return Ok(Some(vec![self.read_bytes(at, epoch, (dkey, key), offset, length).await?]));
+            [_, _, ..] | [ReadRecord::Extent { .. }] if !fits || records.iter().any(is_empty) => {
+                return Ok(None);
             }
-            [_, _, ..] if !fits || records.iter().any(is_empty) => return Ok(None),
             _ => match self.0.targets().io().fetch(at, epoch, dkey, records).await {
                 // The values are too long together.
                 Err(error) if records.len() > 1 && error.status() == Status::INVALID => return Ok(None),
