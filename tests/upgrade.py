@@ -2,6 +2,7 @@
 
 Before the last one is upgraded, another one goes back once. After each restart, fresh clients must find all that was acknowledged.
 New clients are refused until the last engine is upgraded, and so is the handover of the mounts, which then has to succeed.
+Each mount has a written file and a removed one open all the while.
 In the end clients of both releases write and read, and the new engines survive a crash.
 """
 
@@ -73,6 +74,26 @@ class Writer:
             found = self._read(clients)
             wrong = sorted(name for name in found | self.files if found.get(name) != self.files.get(name))
             assert found and not wrong, f"these files of {self.container} are not as acknowledged: {wrong}"
+
+    @contextmanager
+    def holding_files(self) -> Iterator[None]:
+        """Keeps two written files open on the mount, and one of them removed. Afterwards both must take writes and have all bytes."""
+        first, second = self.random.randbytes(70_000), self.random.randbytes(3 << 20)
+        with ExitStack() as stack:
+            with self.changing:
+                held = [stack.enter_context((self.opened / name).open("x+b", buffering=0)) for name in ("marked", "removed")]
+                for file in held:
+                    file.write(first)
+                (self.opened / "removed").unlink()
+                self.files["/marked"] = first
+            yield
+            with self.changing:
+                for file in held:
+                    file.write(second)
+                    os.fsync(file.fileno())
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                    assert os.pread(file.fileno(), 4 << 20, 0) == first + second, f"{file.name} is not as acknowledged"
+                self.files["/marked"] = first + second
 
     def _open(self, clients: System) -> AbstractContextManager[Any]:
         return clients.mounted(self.container, *["--write-back"] * self.writes_back)
@@ -273,6 +294,9 @@ def upgrade(cluster: MixedCluster) -> None:
         for writer in writers:
             running.enter_context(writer.running(machine))
         running.enter_context(c_writer(old, "of-c"))
+        holding = running.enter_context(ExitStack())
+        for writer in writers[:2]:
+            holding.enter_context(writer.holding_files())
         check()
         # The old leader stays until the others are new. Then one of those leads beside it.
         first = cluster.json("dmg", "system", "leader-query")["leader"]
@@ -285,6 +309,8 @@ def upgrade(cluster: MixedCluster) -> None:
             check()
         assert cluster.have_led == {"old", "new"}, f"only {cluster.have_led} engines have led beside the others"
         assert all(hand_over()), "a mount was not handed over"
+        check()
+        holding.close()
         check()
 
     for label, clients in ("by-old", old), ("by-new", new):
