@@ -4,12 +4,16 @@ import errno
 import json
 import os
 import re
+import shutil
 import subprocess
+import sys
+import time
 from contextlib import ExitStack
 
 import pytest
-from cluster import REPOSITORY, Engine, programs, wait_until
+from cluster import REPOSITORY, TIMEOUT_SECONDS, Engine, frozen, programs, wait_until
 from mounts import Home
+from nodes import ComputeNode
 
 TESTS = REPOSITORY / "client/capi/tests"
 
@@ -26,8 +30,7 @@ def symbols(*arguments):
 
 
 def exported(sdk):
-    """Without the helper of libfabric, which no header declares."""
-    return symbols("--dynamic", "--defined-only", sdk / "lib64/libdaos.so") - {"fi_dupinfo"}
+    return symbols("--dynamic", "--defined-only", sdk / "lib64/libdaos.so")
 
 
 def test_the_manual_lists_only_functions_that_are_absent(sdk):
@@ -118,6 +121,84 @@ def test_another_user_cannot_lead_a_path_into_a_container(sdk, shared_engine, fo
         for rights, expected in [("r", refused), ("rw", found)]:
             engine.run("daos", "container", "update-acl", "--entry", f"A::61001@:{rights}", "tank", home.label)
             assert resolved(others / "a/b") == resolved(folder / "others/a/b") == expected
+
+
+@pytest.mark.parametrize("story", ["attributes", "moved-folder"])
+def test_c_does_what_a_mount_does(sdk, shared_engine, folder, story):
+    with ExitStack() as mounts:
+        home = Home(shared_engine, mounts, writes_back=False)
+        shared_engine.run(built(sdk, "beside_mount", folder), "tank", home.label, story, cwd=home.mount())
+
+
+def test_the_root_of_a_user_namespace_makes_its_own_users_files(sdk, cluster, folder):
+    """A job in a rootless container made files of root, which its user could not remove."""
+    cluster.start(1)
+    cluster.run("dmg", "pool", "create", "--size", "300MiB", "tank")
+    cluster.run("dmg", "pool", "update-acl", "--entry", "A::EVERYONE@:rc", "tank")
+    program = built(shutil.copytree(sdk, folder / "sdk"), "beside_mount", folder)
+    (folder / "sdk").chmod(0o755)
+    (folder / "input").write_text("words")
+    with ComputeNode(cluster, "node").running() as node:
+        on_engine = {"PATH": node.environment["PATH"], "DAOS_DIR": str(cluster.folder / "0/daos.json")}
+        for label, environment in ("on-node", node.environment), ("on-engine", on_engine):
+            script = f"""daos container create tank {label} --type POSIX; echo | {program} tank {label} writer
+            daos filesystem copy {folder}/input daos://tank/{label}/copy; daos filesystem put daos://tank/{label}/put <{folder}/input
+            daos filesystem mkdir daos://tank/{label}/folder"""
+            user = {"env": environment, "user": 41001, "group": 41001, "extra_groups": []}
+            cluster.run("unshare", "--map-root-user", "sh", "-ec", script, **user)
+            listed = json.loads(cluster.run("daos", "-j", "filesystem", "list", f"daos://tank/{label}", **user).stdout)
+            assert [entry["uid"] for entry in listed["response"]["entries"]] == [41001] * 4, label
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", [("--fabric", "tcp")], indirect=True)
+def test_a_program_runs_under_mpich(sdk, engine, folder):
+    """The library exported `fi_dupinfo`, which libfabric calls from 1.20 on. `DAOS_TEST_MPICH` names further installations to try."""
+    subprocess.check_call([REPOSITORY / "scripts/install.sh", "libmpich-dev", "mpich"])
+    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    debian = (["-I/usr/include/x86_64-linux-gnu/mpich", "-lmpich"], "mpiexec.mpich")
+    others = filter(None, os.environ.get("DAOS_TEST_MPICH", "").split(":"))
+    further = [([f"-I{top}/include", f"-L{top}/lib", "-lmpi", f"-Wl,-rpath,{top}/lib"], f"{top}/bin/mpiexec") for top in others]
+    for flags, launcher in [debian, *further]:
+        library = ["-I", sdk / "include", "-L", sdk / "lib64", f"-Wl,-rpath,{sdk}/lib64", "-ldaos"]
+        engine.run("cc", REPOSITORY / "tests/libraries/under_mpi.c", "-o", folder / "program", *library, *flags)
+        done = engine.run(launcher, "-launcher", "fork", "-hosts", "127.0.0.1", "-n", 2, folder / "program", "tank", "home")
+        print(launcher, "with libfabric", done.stdout.split()[-1])
+        assert engine.run("daos", "filesystem", "remove", *(f"daos://tank/home/rank-{rank}" for rank in range(2)))
+
+
+@pytest.mark.slow
+def test_suspended_jobs_write_again_after_all_engines_have_restarted(sdk, cluster, folder, python_site):
+    """Their handles were closed meanwhile, and the next checkpoint failed."""
+    cluster.start(3, copies=1)
+    cluster.run("dmg", "pool", "create", "--size", "600MiB", "tank")
+    cluster.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    cluster.wait_for_copies("tank")
+    python = """import daos
+file = daos.connect().pool("tank").open("home").mount().open("/of-python", "w")
+file.write(9000, b"first"), print("open", flush=True), input(), file.write(9005, b"second"), file.close()"""
+    options = {"env": {**cluster.afar(), "PYTHONPATH": str(python_site)}, "stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    commands = [built(sdk, "beside_mount", folder), "tank", "home", "writer"], [sys.executable, "-c", python]
+    with ExitStack() as ends:
+        jobs = [ends.enter_context(subprocess.Popen(command, **options)) for command in commands]
+        with ExitStack() as suspended:
+            for job in jobs:
+                ends.callback(job.kill)
+                assert job.stdout.readline() == b"open\n"
+                suspended.enter_context(frozen(job))
+            for rank in range(3):
+                cluster.control("kill", rank)
+                cluster.control("start", rank)
+                cluster.wait_for_copies("tank")
+            time.sleep(int(os.environ.get("DAOS_TEST_SILENCE", "0")))
+
+            def evictions():
+                return sum(log.read_text().count("evicting a handle") for log in cluster.folder.glob("*.log"))
+
+            wait_until("their handles are closed", lambda: evictions() >= len(jobs), 400)
+        assert [(job.communicate(b"\n", TIMEOUT_SECONDS), job.returncode)[1] for job in jobs] == [0, 0]
+    for name in ("of-c", "of-python"):
+        assert cluster.run("daos", "filesystem", "cat", f"daos://tank/home/{name}").stdout == "\0" * 9000 + "firstsecond"
 
 
 @pytest.mark.slow

@@ -97,7 +97,7 @@ def test_a_command_that_loses_its_access_is_told_so(engine, run_as):
         assert reader.stdout.read(1) == b"x"
         run_as(ALICE, "container", "delete-acl", "--principal", "root@", "tank", "project")
         said = reader.communicate(timeout=TIMEOUT_SECONDS)[1].decode()
-    assert reader.returncode == 1 and "a change of an access list" in said, said
+    assert reader.returncode == 1 and "the handle was closed" in said and "lacks permission r" in said, said
 
 
 def test_recipes_of_earlier_manuals_run_and_stored_lists_are_found(engine):

@@ -18,7 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cluster import Engine
+from cluster import REPOSITORY, Engine
 from comparing import intended
 from comparing.adapters import Launcher
 from comparing.calls import Call
@@ -127,3 +127,8 @@ def test_the_table_of_intended_differences_is_short():
     assert len(intended.TABLE) <= 15
     assert all(set(row.interfaces.split()) <= set(INTERFACES) for row in intended.TABLE)
     assert not [row for row in intended.TABLE if "ENOENT" in row.errors]
+
+
+def test_the_manual_lists_the_intended_differences():
+    listed = (REPOSITORY / "docs/interfaces.md").read_text().partition("## Differences")[2]
+    assert [line[2:] for line in listed.splitlines() if line.startswith("* ")] == [row.sentence for row in intended.TABLE]

@@ -3,7 +3,7 @@
 //! `cargo run -p daos --example files -- DIR POOL CONTAINER`: DIR is the folder of a running development engine, CONTAINER
 //! one made with `--type POSIX`.
 
-use daos::{Anchor, Client, DaosError, OpenOptions, fs::Attributes};
+use daos::{Anchor, Client, DaosError, OpenOptions, own_attributes};
 
 fn main() -> Result<(), DaosError> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -17,11 +17,11 @@ fn main() -> Result<(), DaosError> {
         let container = pool.container_open(container, OpenOptions::WRITE).await?;
         let fs = container.mount().await?;
 
-        let folder = fs.mkdir("/example", Attributes::new(0o755, 0, 0)).await?;
-        let file = folder.create(b"hello.txt", Attributes::new(0o644, 0, 0)).await?;
+        let folder = fs.mkdir("/example", own_attributes(&fs, 0o777)).await?;
+        let file = folder.create(b"hello.txt", own_attributes(&fs, 0o666)).await?;
         file.write_at(0, b"Hello from a container.\n").await?;
         file.close().await?;
-        fs.symlink("hello.txt", "/example/link", Attributes::new(0o777, 0, 0)).await?;
+        fs.symlink("hello.txt", "/example/link", own_attributes(&fs, 0o777)).await?;
         let epoch = fs.sync().await?;
 
         for entry in fs.list("/example", &Anchor::default(), 100).await?.items {

@@ -127,7 +127,7 @@ impl Client<ClientEnv> {
         // An engine that is alone is all there is.
         let near = (system.secured || system.ranks.len() > 1).then(|| near.map(|rank| rank.rank).collect());
         let endpoint = Endpoint::new(&env, EndpointConfig::default());
-        let config = ClientConfig { near, identity, ..config };
+        let config = ClientConfig { near, identity, resumes: true, ..config };
         let client = Self::with_engines(endpoint, config, engines.into_iter().map(usable).collect());
         client.caller.expect_old_addresses();
         if choice == FabricChoice::Nearest && !remote {
@@ -531,7 +531,7 @@ pub(crate) fn name(text: &str) -> Result<Name, DaosError> {
 }
 
 /// A connection to a pool. Dropping it does not close it; [`disconnect`](Self::disconnect) does, and so does the end of
-/// the process.
+/// the process. After an eviction or a long silence, its next call connects again.
 pub struct Pool<E: Env = ClientEnv> {
     pub(crate) client: Client<E>,
     handle: PoolHandle<E>,
@@ -558,7 +558,7 @@ impl<E: Env> Pool<E> {
 
     /// State, access and, if asked for, the space of every vpool. A [`Folding`](crate::Folding) sums that up by target.
     pub async fn query(&self, space: bool) -> Result<PoolQueryReply, DaosError> {
-        Ok(self.handle.query(space).await?)
+        Ok(self.handle.reconnecting(async || self.handle.query(space).await).await?)
     }
 
     /// How many vpools the pool has for each target. 1 for a caller who may no longer read the pool.
@@ -588,7 +588,7 @@ impl<E: Env> Pool<E> {
 
     /// The pool's containers.
     pub async fn container_list(&self) -> Result<Vec<ContainerEntry>, DaosError> {
-        Ok(self.handle.list_containers().await?)
+        Ok(self.handle.reconnecting(async || self.handle.list_containers().await).await?)
     }
 
     /// Makes a container. Returns its UUID.
@@ -657,7 +657,7 @@ impl<E: Env> Pool<E> {
     /// The label comes last: who finds the container by it finds a file system.
     async fn format(&self, uuid: Uuid, label: Option<Label>, format: FormatOptions) -> Result<(), DaosError> {
         let container = self.container_open(&uuid.to_string(), OpenOptions::WRITE).await?;
-        let identity = self.client.caller.config().identity;
+        let identity = container.handle().user();
         let root = Attributes::new(0o755, identity.uid, identity.gid);
         Fs::format(&container.objects, format, root, &container.fs_options()).await?;
         if label.is_some() {
@@ -671,6 +671,12 @@ impl<E: Env> Pool<E> {
         Ok(self.handle.container_destroy(name(container)?, force).await?)
     }
 
+    /// The UUID of the container that has a label now. A UUID is its own answer.
+    pub async fn container_uuid(&self, container: &str) -> Result<Uuid, DaosError> {
+        let container = name(container)?;
+        Ok(self.handle.reconnecting(async || self.handle.container_lookup(container.clone()).await).await?)
+    }
+
     /// Opens a container by label or UUID.
     #[boxed]
     pub async fn container_open(
@@ -679,7 +685,9 @@ impl<E: Env> Pool<E> {
         options: OpenOptions,
     ) -> Result<Container<E>, DaosError> {
         self.client.check_feature_level().await?;
-        Ok(self.opened(self.handle.container_open(name(container)?, options).await?).await)
+        let container = name(container)?;
+        let open = async || self.handle.container_open(container.clone(), options).await;
+        Ok(self.opened(self.handle.reconnecting(open).await?).await)
     }
 
     /// The same by the rules of `daos_cont_open`: with the permissions that the user has, exclusively, or in place of other handles.
@@ -690,7 +698,9 @@ impl<E: Env> Pool<E> {
         mode: crate::OpenMode,
     ) -> Result<Container<E>, DaosError> {
         self.client.check_feature_level().await?;
-        Ok(self.opened(self.handle.container_open_with(name(container)?, options, mode).await?).await)
+        let container = name(container)?;
+        let open = async || self.handle.container_open_with(container.clone(), options, mode).await;
+        Ok(self.opened(self.handle.reconnecting(open).await?).await)
     }
 
     async fn opened(&self, handle: daos_dsm::client::ContainerHandle<E>) -> Container<E> {
@@ -704,7 +714,9 @@ impl<E: Env> Pool<E> {
     /// Opens a container as its only writer, as a rollback or a stream does. Unless forced, that is refused while others write.
     pub async fn container_claim(&self, container: &str, force: bool) -> Result<Container<E>, DaosError> {
         self.client.check_feature_level().await?;
-        Ok(Container::new(self.client.clone(), self.handle.container_claim(name(container)?, force).await?))
+        let container = name(container)?;
+        let claim = async || self.handle.container_claim(container.clone(), force).await;
+        Ok(Container::new(self.client.clone(), self.handle.reconnecting(claim).await?))
     }
 
     /// Closes the connection, and the container handles opened with it.

@@ -45,14 +45,14 @@ pub fn stack<E: Env>() {
         fs::Directory<Objects<E>>: apply apply_own create create_and_stat create_from create_or_open create_unnamed
             create_with describe look names_after extended_attributes extended_attributes_of link links list list_with_attributes make
             make_for_removal
-            mkdir mkdir_and_stat open open_and_peek open_and_read open_and_read_all open_any open_directory own_inode peek
+            mkdir mkdir_and_stat open open_path open_and_peek open_and_read open_and_read_all open_any open_directory own_inode peek
             read_file readlink remove_tree rmdir set_attributes set_attributes_of set_extended_attribute
             set_extended_attribute_of set_own_attributes stat symlink unlink unlink_of visit;
         fs::File<Objects<E>>: append apply close finish extended_attributes link lock punch punch_end read read_bytes
             read_chunk seek set_attributes set_extended_attribute size stat stored_bytes sync test_lock unlock
-            refill write write_at write_bytes write_chunk write_some;
+            apply_flags stored_bytes_of refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
-            create_filled edit make_files_dynamic scan versions;
+            create_filled draft edit make_files_dynamic open_with publish scan versions write_file;
         fs::Fs<Objects<E>>: account counted_at distrust_sums folder_usage path_of_account quotas quotas_of
             folders_of_linked set_limits stop_accounting;
         fs::accounting::Watch<E>: renew;
@@ -90,6 +90,9 @@ async fn generic_calls<E: Env>(
     let _ = kv.get(At::Auto, b"").await;
     let _ = transaction.get(kv, b"").await;
     let _ = files.open("").await;
+    if let Ok(inode) = files.stat("").await {
+        let _ = files.root().stored_bytes_of(b"", &inode).await;
+    }
     let _ = files.rename("", "").await;
     let _ = files.mkdir_all("", attributes).await;
     let _ = verify::tree(container, b"", 0, |_| {}).await;

@@ -51,6 +51,8 @@ impl From<Epoch> for At {
 ///
 /// Dropping it does not close it; [`close`](Self::close) does, and so does the end of the process. What was not
 /// committed by then is gone.
+///
+/// It outlasts a silence of any length, with its open files, unless it holds an epoch or a lock. After an eviction it stays closed.
 pub struct Container<E: Env = ClientEnv> {
     client: Client<E>,
     pub(crate) objects: Objects<E>,

@@ -86,6 +86,16 @@ impl DaosError {
         *self == Self::Object(DsrError::Conflict)
     }
 
+    /// Whether the call has changed nothing, because its handle is closed for good. Open the container again.
+    pub fn is_closed(&self) -> bool {
+        match self {
+            Self::Object(error) | Self::Fs(FsError::Storage(error)) => {
+                matches!(error, DsrError::Target { status, in_doubt: false, .. } if *status == daos_xstream::rpc::Status::BAD_HANDLE.0)
+            }
+            _ => self.status() == daos_xstream::rpc::Status::BAD_HANDLE.0,
+        }
+    }
+
     /// The status or errno that says the same; 0 where there is none.
     pub fn status(&self) -> i32 {
         match self {

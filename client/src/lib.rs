@@ -63,6 +63,7 @@ mod starting;
 mod system;
 mod tolerance;
 mod transaction;
+mod umask;
 pub mod verify;
 #[doc(hidden)]
 pub mod writers;
@@ -85,6 +86,7 @@ pub use short_id::{ShortId, class_number, class_of_number, parse_object_id};
 pub use system::{PROTOCOL, Rank, RankTarget, System};
 pub use tolerance::Tolerance;
 pub use transaction::{Object, Transaction};
+pub use umask::own_attributes;
 
 pub use bytes::Bytes;
 pub use daos_dsm::rpc::handles::{ContainerInfo, Evicts, OpenMode};

@@ -62,12 +62,13 @@ pub use format::{
     layout::{self, FileOptions},
     superblock::{FormatOptions, Superblock},
 };
-pub use fs::{Fs, Options, Store};
+pub use fs::{Fs, Options, Store, opening::OpenFlags};
 #[doc(hidden)]
 pub use timed::{appends::BLIND_APPEND, cuts::UNSIZED_CUT, edits::BLIND_EDIT};
 #[doc(hidden)]
 pub use timed::{closing::KEPT_MARK, opening::OVERSTAYED_PROMISE, sizes::UNNOTICED_CUT};
 pub use timed::{
+    drafts::{DRAFTS_AT_ONCE, Draft, Replace},
     edits::{Edit, Seen},
     file_locks::{FileLock, LockKind},
     rename::RenameMode,

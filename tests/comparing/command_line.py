@@ -1,6 +1,7 @@
 """The adapter of `daos filesystem`."""
 
 import json
+import os
 import stat
 import subprocess
 from typing import Any
@@ -59,4 +60,5 @@ class CommandLine(Calls):
         return KINDS[found["type"]] | int(found["mode"], 8), found["uid"], found["gid"], found["size"], found["mtime_ns"] // 10**9
 
     def list(self, path: str) -> Names:
-        return [entry["name"] for entry in _daos("list", path)["entries"]]
+        entries = _daos("list", path)["entries"]
+        return [os.fsdecode(bytes.fromhex(entry["name_hex"])) if "name_hex" in entry else entry["name"] for entry in entries]

@@ -57,6 +57,7 @@ class Comparison:
         self.local = stage.reference[OUTSIDER].root + self.folder
         # The caller and the reference's inode number of each open slot.
         self.open_files: dict[int, tuple[int, int]] = {}
+        self.open_modes: dict[int, str] = {}
         self.umasks: set[int] = set()
         self.evicted: set[int] = set()
         self.last = Call("connect")
@@ -91,13 +92,14 @@ class Comparison:
             self._recover()
 
     def _case(self, call: Call) -> intended.Case:
-        return intended.Case(call, self.local, frozenset(inode for _, inode in self.open_files.values()))
+        inodes = frozenset(inode for _, inode in self.open_files.values())
+        return intended.Case(call, self.local, inodes, self.open_modes.get(call.slot, ""))
 
     def _is_defined(self, call: Call) -> bool:
         if call.name in ON_OPEN_FILES:
             return call.slot in self.open_files and self.open_files[call.slot][0] == call.caller
-        # Local file systems disagree on what `chattr` means for a file that is open.
-        return all(map(self._stays_inside, call.paths)) and not (call.name == "chattr" and self._case(call).is_open)
+        # Local file systems disagree on what `chattr` means for a file that is open. Its time is exact only after its close.
+        return all(map(self._stays_inside, call.paths)) and not (call.name in ("chattr", "utime") and self._case(call).is_open)
 
     def _stays_inside(self, path: str) -> bool:
         """Links and `..` must not lead a call out of the folder of its sequence."""
@@ -132,8 +134,10 @@ class Comparison:
         if call.name == "open" and not (got.error and expected.error):
             # A failed open is closed too, which adapters refuse without harm.
             inode = 0 if expected.error else os.stat(self._case(call).path.rstrip("/")).st_ino
-            self.open_files[call.slot] = call.caller, inode
-        self._compare_answers(call, expected, got)
+            self.open_files[call.slot], self.open_modes[call.slot] = (call.caller, inode), call.mode
+        is_excused = got.error and expected.error and any(row.may_fail_otherwise for row in rows)
+        if not is_excused or got.error == "ENOENT" and all(os.path.exists(f"{self.local}/{path}") for path in call.paths):
+            self._compare_answers(call, expected, got)
         if before:
             self._compare_partial_work(call, before)
 

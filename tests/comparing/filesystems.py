@@ -1,6 +1,7 @@
 """The adapters of fsspec: for its local file system, which is the reference, and for ours."""
 
 import os
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -102,8 +103,13 @@ class Local(Calls):
         is_same = os.path.exists(path) and os.path.exists(to) and os.path.samefile(path, to) and not os.path.islink(path)
         if os.path.isdir(to) and not is_same:
             to = f"{to}/{os.path.basename(path)}"
-            if os.path.exists(to):
-                raise FileExistsError(to)
+        if (
+            os.path.islink(path)
+            and os.path.isfile(path)
+            and os.path.lexists(to)
+            and os.path.samestat(os.stat(path), os.lstat(to))
+        ):
+            raise shutil.SameFileError(to)
         os.rename(path, to)
 
     def symlink(self, target: str, path: str) -> None:
@@ -138,3 +144,7 @@ class Daos(Local):
 
         kind: Any = DaosFileSystem
         return kind()
+
+    def open(self, slot: int, path: str, mode: str, _permissions: int) -> None:
+        # What is read ahead does not show the changes of others.
+        self.files[slot] = self.fs.open(path, f"{mode}b", cache_type="none")

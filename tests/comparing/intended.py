@@ -3,7 +3,6 @@
 It has at most 15 rows. None may lose data, widen a mode or hide an error.
 """
 
-import errno
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -21,6 +20,8 @@ class Case:
     folder: str
     # The inode numbers of the reference's open files.
     open_files: frozenset[int]
+    # The mode in which the call's slot was opened.
+    open_mode: str = ""
 
     @property
     def path(self) -> str:
@@ -31,17 +32,23 @@ class Case:
         return f"{self.folder}/{self.call.to or self.call.path}".rstrip("/")
 
     @property
-    def lookup_error(self) -> int | None:
-        try:
-            os.stat(self.path.rstrip("/"))
-        except OSError as error:
-            return error.errno
-        return None
+    def breaks_open_mode(self) -> bool:
+        return "+" not in self.open_mode and (self.call.name == "read") != (self.open_mode == "r")
 
     @property
     def is_protected(self) -> bool:
         paths = (self.path.rstrip("/"), self.new_path)
         return any(map(has_flag, (*paths, *map(os.path.dirname, paths))))
+
+    @property
+    def is_roundabout(self) -> bool:
+        texts = list(self.call.paths)
+        for place in self.path, self.new_path:
+            for _ in range(8):
+                if os.path.islink(place):
+                    texts.append(os.readlink(place))
+                    place = os.path.join(os.path.dirname(place), texts[-1]).rstrip("/")
+        return any(text.endswith(("/", ".")) or ".." in text.split("/") or len(text) > 255 for text in texts)
 
     @property
     def is_open(self) -> bool:
@@ -62,10 +69,12 @@ class Intended:
     instead: str = ""
     # If both sides fail alike, the interface may have done less than the reference.
     may_do_less: bool = False
+    # If both sides fail, their errors may differ. But a path that exists is not reported as absent.
+    may_fail_otherwise: bool = False
 
     @property
     def is_compared(self) -> bool:
-        return bool(self.errors or self.instead or self.may_do_less)
+        return bool(self.errors or self.instead or self.may_do_less or self.may_fail_otherwise)
 
 
 LIBRARIES = "rust dfs dfs_sys python"
@@ -81,8 +90,8 @@ TABLE = (
         errors="ENOTSUP",
     ),
     Intended(
-        "Making a folder with its parents gives the requested mode to the parents too.",
-        f"{LIBRARIES} daos",
+        "In Rust and C, making a folder with its parents gives the requested mode to the parents too.",
+        "rust dfs_sys daos",
         "makedirs",
         instead="makedirs_with_one_mode",
     ),
@@ -99,11 +108,12 @@ TABLE = (
         may_do_less=True,
     ),
     Intended(
-        "If `chattr` forbids a removal or rename that would fail anyway, the call may report that other error instead of `EPERM`.",
+        "A call that fails for two reasons may report the other one than Linux does, if `chattr`, a long name, `..` or a final"
+        " slash is involved.",
         f"{LIBRARIES} daos fsspec mount",
-        "rename move rmdir unlink remove",
-        lambda case: case.is_protected,
-        errors="ENOTDIR EISDIR ENOTEMPTY",
+        f"rename rmdir unlink remove remove_tree link mkdir makedirs symlink {MAKING_IN_FSSPEC}",
+        lambda case: case.is_protected or case.is_roundabout,
+        may_fail_otherwise=True,
     ),
     Intended(
         "Rust's `remove_tree` takes only folders, as `shutil.rmtree` does. For a file or link it fails with `ENOTDIR`.",
@@ -113,21 +123,35 @@ TABLE = (
         errors="ENOTDIR",
     ),
     Intended(
-        "Opening a folder as a file in C fails with `EINVAL`, instead of `EISDIR`.",
+        "As in the original DAOS, C fails with `EINVAL` if it opens a folder as a file, or moves a file onto a folder."
+        " So does `dfs_open` of a link.",
         "dfs dfs_sys",
-        OPENING_IN_C,
-        lambda case: os.path.isdir(case.path),
+        f"{OPENING_IN_C} rename",
+        lambda case: os.path.isdir(case.new_path) or os.path.islink(case.path),
         errors="EINVAL",
     ),
     Intended(
-        "`dfs_open` of a file fails with `EINVAL` if the name is a link. `dfs_lookup` and `dfs_sys_open` follow links.",
-        "dfs",
-        OPENING_IN_C,
-        lambda case: os.path.islink(case.path),
-        errors="EINVAL",
+        "In Rust, C and `daos.Mount`, every open file can be read. In Rust it can be written too; C refuses that with `EPERM`.",
+        LIBRARIES,
+        "read write append resize",
+        lambda case: case.breaks_open_mode,
     ),
     Intended(
-        "fsspec's `mv` within a container is one rename. If that fails, it does not copy and remove instead.",
+        "`daos filesystem` refuses an argument that is not UTF-8. Its recursive commands handle such names.",
+        "daos",
+        "write_file append_file read_file mkdir makedirs list remove remove_tree move lstat",
+        lambda case: any("\udc80" <= letter <= "\udcff" for path in case.call.paths for letter in path),
+    ),
+    Intended(
+        "fsspec's `rm` and `rm_file` remove an empty folder, also without `recursive`.",
+        "fsspec",
+        "unlink remove",
+        lambda case: os.path.isdir(case.path) and not os.path.islink(case.path.rstrip("/")),
+        instead="rmdir",
+    ),
+    Intended(
+        "fsspec's `mv` within a container is one rename. If that fails, it does not copy and remove instead."
+        " It replaces a file in a target folder, but never by a link to that file.",
         "fsspec",
         "move",
         instead="move_without_copying",
@@ -147,17 +171,16 @@ TABLE = (
         errors="EINVAL EBUSY",
     ),
     Intended(
-        "fsspec raises an error for a name that is too long, or a loop of links, where its local file system reports no file.",
+        "fsspec's `rm` and `mv` take a path with `*` or `?` for a pattern, unless it exists.",
         "fsspec",
-        "exists isdir isfile find copy",
-        lambda case: case.lookup_error in (errno.ENAMETOOLONG, errno.ELOOP),
-        errors="ENAMETOOLONG ELOOP",
+        "remove remove_tree move",
+        lambda case: {"*", "?"} & set(case.call.path) and not os.path.lexists(case.path.rstrip("/")),
     ),
     Intended(
-        "fsspec's `pipe_file` and `put_file` replace a file whole. Its open files and other hard links may keep the old bytes.",
+        "fsspec's `pipe_file`, `put_file` and `cp_file` replace a file whole. Its open files keep the old bytes.",
         "fsspec",
-        "write_file put_file",
-        lambda case: case.is_open or os.path.isfile(case.new_path) and os.stat(case.new_path).st_nlink > 1,
+        "write_file put_file copy",
+        lambda case: case.is_open,
     ),
 )
 

@@ -14,7 +14,7 @@ use anyhow::{Context, bail};
 use daos::{
     Anchor, Bytes, Client, ClientEnv, Container, DaosError, FabricChoice, FsError, IoBuffer, Objects,
     OpenOptions, System,
-    fs::{Attributes, Inode, SetAttributes},
+    fs::{Attributes, Inode, OpenFlags, SetAttributes},
 };
 use daos_xstream::join_all;
 
@@ -26,26 +26,16 @@ const PAGE_ENTRIES: u32 = 500;
 /// Files that `read_many` reads at the same time.
 const FILES_AT_ONCE: u64 = 64;
 
-/// Attributes of a new entry.
-fn attributes(client: &Client, mode: u32) -> Attributes {
-    let identity = client.caller().config().identity;
-    Attributes::new(mode, identity.uid, identity.gid)
-}
-
 /// Opens a file in a mode of Python's `open`.
 async fn open(fs: &Fs, path: &[u8], mode: &[u8], attributes: Attributes) -> Result<File, FsError> {
-    let file = match mode[0] {
-        b'r' => return fs.open(path).await,
-        b'x' => return fs.create(path, attributes).await,
-        _ => match fs.create(path, attributes).await {
-            Err(FsError::Exists(_)) => fs.open(path).await?,
-            made => return made,
-        },
+    let flags = OpenFlags {
+        write: mode != b"r" && mode[0] != b'a',
+        append: mode[0] == b'a',
+        truncate: mode[0] == b'w',
+        create: (mode[0] != b'r').then_some(attributes),
+        exclusive: mode[0] == b'x',
     };
-    if mode[0] == b'w' {
-        file.set_attributes(SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
-    }
-    Ok(file)
+    fs.open_with(path, flags).await
 }
 
 /// A call. Its texts and its numbers each keep their order. A negative number, which asks for a default, is `None`.
@@ -101,7 +91,7 @@ impl Adapter<'_> {
                 rustix::process::umask(rustix::fs::Mode::from_bits_retain(request.permissions(0, 0)));
             }
             "open" => {
-                let attributes = attributes(self.client, request.permissions(1, 0o666));
+                let attributes = daos::own_attributes(&self.fs, request.permissions(1, 0o666));
                 let file = open(&self.fs, &request.texts[0], &request.texts[1], attributes).await?;
                 self.files.insert(request.number(0), file);
             }
@@ -140,7 +130,7 @@ impl Adapter<'_> {
 
     async fn on_path(&self, request: &Request) -> Result<Bytes, FsError> {
         let (fs, path) = (&self.fs, request.texts[0].as_slice());
-        let new = |mode| attributes(self.client, mode);
+        let new = |mode| daos::own_attributes(fs, mode);
         match request.name.as_str() {
             "write_file" => {
                 let file = open(fs, path, b"w", new(0o666)).await?;

@@ -7,12 +7,12 @@ use std::{
 };
 
 use daos::fs::{Changes, FileType, Inode, Presence, Timestamp};
-use rustix::process::{getgid, getgroups, getuid};
+use rustix::process::getgroups;
 
 use crate::{
     calls::{Call, unless_panic, wait},
     fault::{Fault, Style},
-    files::{Entry, stat_of},
+    files::Entry,
     memory::{self, Memory, Out},
     subjects::Subject,
     world::World,
@@ -25,7 +25,7 @@ const NANOSECONDS: i64 = 1_000_000_000;
 fn stat(subject: Subject, stat: *mut libc::stat) -> Result<impl Call, Fault> {
     let stat = Out::needed(stat)?;
     Ok(async move |world: Rc<World>| {
-        stat.set(stat_of(&subject.find(&world).await?.1.stat().await?));
+        stat.set(subject.find(&world).await?.1.full_stat().await?);
         Ok(())
     })
 }
@@ -47,19 +47,19 @@ unsafe extern "C" fn dfs_sys_stat(
     wait(Style::Posix, || stat(unsafe { Subject::path(mount, path, flags) }?, out))
 }
 
-/// Whether this process may do what a mask of `access` says.
-fn permits(inode: &Inode, mask: c_int) -> bool {
+/// Whether this process, with this user and group, may do what a mask of `access` says.
+fn permits((uid, own_gid): (u32, u32), inode: &Inode, mask: c_int) -> bool {
     const EXECUTE: u32 = 1;
     let wanted = mask.cast_unsigned() & 7;
-    if getuid().is_root() {
+    if uid == 0 {
         let is_executable = inode.file_type == FileType::Directory || inode.permissions & 0o111 != 0;
         return wanted & EXECUTE == 0 || is_executable;
     }
     let is_group = |gid: u32| {
-        getgid().as_raw() == gid || getgroups().unwrap_or_default().iter().any(|group| group.as_raw() == gid)
+        own_gid == gid || getgroups().unwrap_or_default().iter().any(|group| group.as_raw() == gid)
     };
     let shift = match inode {
-        inode if inode.uid == getuid().as_raw() => 6,
+        inode if inode.uid == uid => 6,
         inode if is_group(inode.gid) => 3,
         _ => 0,
     };
@@ -72,7 +72,11 @@ fn access(subject: Subject, mask: c_int) -> impl Call {
         if mask & libc::W_OK != 0 {
             mount.check_writable()?;
         }
-        if permits(&what.stat().await?, mask) { Ok(()) } else { Err(Fault::Posix(libc::EACCES)) }
+        if permits(mount.fs.user(), &what.stat().await?, mask) {
+            Ok(())
+        } else {
+            Err(Fault::Posix(libc::EACCES))
+        }
     }
 }
 
@@ -117,7 +121,7 @@ fn apply(prepared: Result<(Subject, Changes), Fault>, stat: Out<libc::stat>) -> 
                 what.apply(&changes).await?;
             }
             if stat.is_wanted() {
-                stat.set(stat_of(&what.stat().await?));
+                stat.set(what.full_stat().await?);
             }
             Ok(())
         })

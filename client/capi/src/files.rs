@@ -9,9 +9,8 @@ use std::{
 
 use daos::{
     ClientEnv, FsError, ObjectId, Objects,
-    fs::{self, Attributes, FileOptions, FilePlace, FileType, Inode, Opened, SetAttributes, Timestamp},
+    fs::{self, Attributes, FileOptions, FilePlace, FileType, Inode, Kind, OpenFlags, Opened, Timestamp},
 };
-use rustix::process::{getegid, geteuid};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -105,7 +104,7 @@ pub fn mode_of(inode: &Inode) -> u32 {
 }
 
 /// What C calls `struct stat`.
-pub fn stat_of(inode: &Inode) -> libc::stat {
+pub fn stat_of(inode: &Inode, stored_bytes: u64) -> libc::stat {
     // SAFETY: all of it are numbers.
     let mut stat: libc::stat = unsafe { std::mem::zeroed() };
     stat.st_mode = mode_of(inode);
@@ -114,8 +113,8 @@ pub fn stat_of(inode: &Inode) -> libc::stat {
     stat.st_rdev = inode.device();
     (stat.st_uid, stat.st_gid) = (inode.uid, inode.gid);
     stat.st_size = inode.size.cast_signed();
-    stat.st_blocks = inode.size.div_ceil(512).cast_signed();
-    stat.st_blksize = 1 << 20;
+    stat.st_blocks = stored_bytes.div_ceil(512).cast_signed();
+    stat.st_blksize = inode.block_bytes().into();
     let split = |time: Timestamp| (time.seconds, i64::from(time.nanoseconds));
     (stat.st_atime, stat.st_atime_nsec) = split(inode.access_time());
     (stat.st_mtime, stat.st_mtime_nsec) = split(inode.modification_time());
@@ -123,9 +122,19 @@ pub fn stat_of(inode: &Inode) -> libc::stat {
     stat
 }
 
-/// Attributes of what this process makes.
-pub fn own_attributes(mode: u32) -> Attributes {
-    Attributes::new(mode & 0o7777, geteuid().as_raw(), getegid().as_raw())
+/// The mode and the options that a call asks for. [`Mount::own`] adds the rest.
+pub fn requested(mode: u32, options: FileOptions) -> Attributes {
+    Attributes { options, ..Attributes::new(mode, 0, 0) }
+}
+
+impl Mount {
+    /// The attributes of what this process makes here.
+    pub fn own(&self, requested: Attributes) -> Attributes {
+        Attributes {
+            options: self.fitted(requested.options),
+            ..daos::own_attributes(&self.fs, requested.permissions)
+        }
+    }
 }
 
 /// Where an open entry and what there is to know of it go.
@@ -141,7 +150,7 @@ impl Answer {
     }
 
     /// Keeps what was found in a folder, or at a path from the root.
-    fn fill(
+    async fn fill(
         &self,
         world: &World,
         mount: &Rc<Mount>,
@@ -158,21 +167,24 @@ impl Answer {
             }
         };
         self.mode.set(mode_of(&inode));
-        self.stat.set(stat_of(&inode));
+        if self.stat.is_wanted() {
+            self.stat.set(what.stat_of(&inode).await?);
+        }
         self.entry
             .set(world.keep(mount.container, Entry::new(mount, (what, mode_of(&inode)), path, flags)?)?);
         Ok(())
     }
 }
 
-/// Empties a file that is opened for writing with `O_TRUNC`.
+/// Refuses to open a protected file for writing, and empties one with `O_TRUNC`.
 async fn truncated((opened, mut inode): Found, flags: c_int) -> Result<Found, Fault> {
+    let truncate = flags & libc::O_TRUNC != 0;
     if let Opened::File(file) = &opened
-        && flags & libc::O_TRUNC != 0
         && writes(flags)
+        && (truncate || inode.kind() == Kind::File)
     {
-        file.set_attributes(SetAttributes { size: Some(0), ..SetAttributes::default() }).await?;
-        inode.size = 0;
+        file.apply_flags(OpenFlags { write: true, truncate, ..OpenFlags::default() }).await?;
+        inode.size = if truncate { 0 } else { inode.size };
     }
     Ok((opened, inode))
 }
@@ -211,13 +223,13 @@ unsafe extern "C" fn dfs_lookup(
             let found = mount.fs.open_any(&path, flags & libc::O_NOFOLLOW == 0).await?;
             let link = match found.0 {
                 Opened::Symlink => {
-                    let Place { folder, name } = Place::within(&mount, &path).await?;
+                    let Place { folder, name, .. } = Place::within(&mount, &path).await?;
                     Some((folder.directory, name.ok_or(Fault::INVAL)?))
                 }
                 _ => None,
             };
             let found = looked_up(&mount, found, flags).await?;
-            answer.fill(&world, &mount, found, (path, flags), || link.expect("it is one"))
+            answer.fill(&world, &mount, found, (path, flags), || link.expect("it is one")).await
         })
     })
 }
@@ -241,10 +253,19 @@ unsafe extern "C" fn dfs_lookup_rel(
             let path = folder.path_of(&name);
             let mut found = folder.directory.open_any(&name).await?;
             if matches!(found.0, Opened::Symlink) && flags & libc::O_NOFOLLOW == 0 {
-                found = folder.mount.fs.open_any(&path, true).await?;
+                let link = Place { folder: folder.clone(), name: Some(name.clone()), has_slash: false };
+                found = match link.followed(true).await? {
+                    Place { folder, name: Some(name), .. } => folder.directory.open_any(&name).await?,
+                    Place { folder: Folder { directory, .. }, .. } => {
+                        let inode = directory.own_inode().await?;
+                        (Opened::Directory(directory), inode)
+                    }
+                };
             }
             let found = looked_up(&folder.mount, found, flags).await?;
-            answer.fill(&world, &folder.mount, found, (path, flags), || (folder.directory.clone(), name))
+            answer
+                .fill(&world, &folder.mount, found, (path, flags), || (folder.directory.clone(), name))
+                .await
         })
     })
 }
@@ -281,7 +302,7 @@ impl Wanted {
         let makes_link = file_type == Some(FileType::Symlink) && flags & libc::O_CREAT != 0;
         // SAFETY: the caller says so.
         let target = if makes_link { unsafe { memory::bytes(target) }? } else { Vec::new() };
-        Ok(Self { file_type, attributes: Attributes { options, ..own_attributes(mode) }, flags, target })
+        Ok(Self { file_type, attributes: requested(mode, options), flags, target })
     }
 
     /// Opens it under a name, and gives it to the caller.
@@ -294,10 +315,14 @@ impl Wanted {
         if self.flags & libc::O_CREAT != 0 || writes(self.flags) {
             folder.mount.check_writable()?;
         }
-        self.attributes.options = folder.mount.fitted(self.attributes.options);
+        if self.flags & libc::O_CREAT != 0 {
+            self.attributes = folder.mount.own(self.attributes);
+        }
         let found = self.open(&folder.directory, &name).await?;
         let path = folder.path_of(&name);
-        answer.fill(world, &folder.mount, found, (path, self.flags), || (folder.directory.clone(), name))
+        answer
+            .fill(world, &folder.mount, found, (path, self.flags), || (folder.directory.clone(), name))
+            .await
     }
 
     async fn make(&self, folder: &Directory, name: &[u8]) -> Result<Found, FsError> {
@@ -395,8 +420,9 @@ unsafe extern "C" fn dfs_sys_open(
         let follows =
             flags & libc::O_NOFOLLOW == 0 && !is_only_new && wanted.file_type != Some(FileType::Symlink);
         Ok(async move |world: Rc<World>| {
-            match Place::of_path(&world, mount, &path).await?.followed(follows).await? {
-                Place { folder, name: Some(name) } => wanted.keep(&world, (folder, name), &answer).await,
+            let makes_file = flags & libc::O_CREAT != 0 && wanted.file_type != Some(FileType::Directory);
+            match Place::of_path(&world, mount, &path).await?.followed_to_make(follows, makes_file).await? {
+                Place { folder, name: Some(name), .. } => wanted.keep(&world, (folder, name), &answer).await,
                 _ if is_only_new => Err(Fault::EXIST),
                 _ if wanted.file_type.is_some_and(|wanted| wanted != FileType::Directory) => {
                     Err(Fault::INVAL)
@@ -446,7 +472,7 @@ unsafe extern "C" fn dfs_update_parent(entry: u64, sibling: u64, name: *const c_
             let name =
                 name.or_else(|| split(&entry.path.borrow()).1.map(<[u8]>::to_vec)).ok_or(Fault::INVAL)?;
             let way = sibling.path.borrow().clone();
-            let (Place { folder, name: Some(_) }, true) =
+            let (Place { folder, name: Some(_), .. }, true) =
                 (Place::within(&entry.mount, &way).await?, entry.mount.container == sibling.mount.container)
             else {
                 return Err(Fault::INVAL);
@@ -531,7 +557,7 @@ unsafe extern "C" fn dfs_ostat(_mount: u64, entry: u64, stat: *mut libc::stat) -
     wait(Style::Posix, || {
         let stat = Out::needed(stat)?;
         Ok(async move |world: Rc<World>| {
-            stat.set(stat_of(&world.get::<Entry>(entry)?.what()?.stat().await?));
+            stat.set(world.get::<Entry>(entry)?.what()?.full_stat().await?);
             Ok(())
         })
     })

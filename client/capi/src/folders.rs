@@ -11,13 +11,14 @@ use crate::{
     calls::wait,
     classes,
     fault::{Fault, Style},
-    files::{Directory, Entry, own_attributes},
+    files::{Directory, Entry},
     memory::{self, Out},
     mounts::Mount,
     world::World,
 };
 
 /// A folder in which a call does something.
+#[derive(Clone)]
 pub struct Folder {
     pub mount: Rc<Mount>,
     pub directory: Directory,
@@ -95,11 +96,10 @@ unsafe extern "C" fn dfs_mkdir(mount: u64, parent: u64, name: *const c_char, mod
         let name = unsafe { entry_name(name) }?;
         // All folders of a container have one class; another one has to be right all the same.
         classes::class_of(class)?;
-        let attributes = own_attributes(mode);
         Ok(async move |world: Rc<World>| {
             let folder = Folder::of(&world, mount, parent)?;
             folder.mount.check_writable()?;
-            folder.directory.mkdir_and_stat(&name, attributes).await?;
+            folder.directory.mkdir_and_stat(&name, daos::own_attributes(&folder.mount.fs, mode)).await?;
             Ok(())
         })
     })
@@ -160,7 +160,11 @@ unsafe extern "C" fn dfs_move(
                     let (from, to) = ((&from.directory, &name[..]), (&to.directory, &new_name[..]));
                     fs.rename_between(from, to, way, true).await
                 }
-                false => fs.rename(from.path_of(&name), to.path_of(&new_name)).await,
+                false => {
+                    from.check_path().await?;
+                    to.check_path().await?;
+                    fs.rename(from.path_of(&name), to.path_of(&new_name)).await
+                }
             };
             match moved {
                 Err(FsError::IsADirectory(_)) => Err(Fault::INVAL),

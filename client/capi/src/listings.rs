@@ -187,13 +187,15 @@ unsafe extern "C" fn dfs_readdirplus(
                         found.extend(names);
                         continue;
                     }
-                    for (name, inode) in
-                        names.iter().zip(join_all(names.iter().map(|name| directory.stat(name))).await)
-                    {
-                        match inode {
+                    let stat = async |name: &Vec<u8>| {
+                        let inode = directory.stat(name).await?;
+                        Ok(stat_of(&inode, directory.stored_bytes_of(name, &inode).await?))
+                    };
+                    for (name, stat) in names.iter().zip(join_all(names.iter().map(stat)).await) {
+                        match stat {
                             // It was removed meanwhile.
                             Err(FsError::NotFound(_)) => continue,
-                            inode => attributes.push(stat_of(&inode?)),
+                            stat => attributes.push(stat?),
                         }
                         found.push(name);
                     }
@@ -311,7 +313,7 @@ unsafe extern "C" fn dfs_sys_opendir(
         let (path, stream) = (unsafe { memory::bytes(path) }?, Out::needed(stream)?);
         Ok(async move |world: Rc<World>| {
             let place = Place::of_path(&world, mount, &path).await?;
-            let Place { folder, name } = place.followed(flags & libc::O_NOFOLLOW == 0).await?;
+            let Place { folder, name, .. } = place.followed(flags & libc::O_NOFOLLOW == 0).await?;
             let directory = match name {
                 Some(name) => folder.directory.open_directory(&name).await?,
                 None => folder.directory,

@@ -5,17 +5,14 @@ use std::{
     rc::Rc,
 };
 
-use daos::{
-    FsError,
-    fs::{Attributes, Kind, NewEntry},
-};
+use daos::fs::{FileOptions, Kind, NewEntry};
 
 use crate::{
     calls::{Call, wait},
     classes,
     data::punch,
     fault::{Fault, Style},
-    files::own_attributes,
+    files::requested,
     memory::{self, Out},
     mounts::Mount,
     subjects::Place,
@@ -24,10 +21,15 @@ use crate::{
 
 fn make(mount: u64, path: Vec<u8>, mut new: NewEntry) -> impl Call {
     async move |world: Rc<World>| {
-        let Place { folder, name } = Place::of_path(&world, mount, &path).await?;
+        let Place { folder, name, has_slash } = Place::of_path(&world, mount, &path).await?;
         folder.mount.check_writable()?;
-        new.attributes.options = folder.mount.fitted(new.attributes.options);
-        Ok(folder.directory.make(&name.ok_or(Fault::EXIST)?, &new).await.map(drop)?)
+        let name = name.ok_or(Fault::EXIST)?;
+        if has_slash && new.kind != Kind::Directory {
+            folder.directory.peek(&name).await?;
+            return Err(Fault::EXIST);
+        }
+        new.attributes = folder.mount.own(new.attributes);
+        Ok(folder.directory.make(&name, &new).await.map(drop)?)
     }
 }
 
@@ -46,7 +48,7 @@ unsafe extern "C" fn dfs_sys_mknod(
             }
             _ => return Err(Fault::INVAL),
         };
-        let new = NewEntry::new(kind, Attributes { options, ..own_attributes(mode) });
+        let new = NewEntry::new(kind, requested(mode, options));
         // SAFETY: C says that it is a string.
         Ok(make(mount, unsafe { memory::bytes(path) }?, new))
     })
@@ -57,14 +59,18 @@ unsafe extern "C" fn dfs_sys_mkdir(mount: u64, path: *const c_char, mode: u32, c
     wait(Style::Posix, || {
         classes::class_of(class)?;
         // SAFETY: C says that it is a string.
-        Ok(make(mount, unsafe { memory::bytes(path) }?, NewEntry::new(Kind::Directory, own_attributes(mode))))
+        Ok(make(
+            mount,
+            unsafe { memory::bytes(path) }?,
+            NewEntry::new(Kind::Directory, requested(mode, FileOptions::default())),
+        ))
     })
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn dfs_sys_symlink(mount: u64, target: *const c_char, path: *const c_char) -> c_int {
     wait(Style::Posix, || {
-        let mut new = NewEntry::new(Kind::Symlink, own_attributes(0o777));
+        let mut new = NewEntry::new(Kind::Symlink, requested(0o777, FileOptions::default()));
         let way;
         // SAFETY: C says that they are strings.
         (new.target, way) = unsafe { (memory::bytes(target)?, memory::bytes(path)?) };
@@ -77,26 +83,15 @@ unsafe extern "C" fn dfs_sys_mkdir_p(mount: u64, path: *const c_char, mode: u32,
     wait(Style::Posix, || {
         classes::class_of(class)?;
         // SAFETY: C says that it is a string.
-        let (path, attributes) = (unsafe { memory::bytes(path) }?, own_attributes(mode));
+        let path = unsafe { memory::bytes(path) }?;
         Ok(async move |world: Rc<World>| {
             let mount = world.get::<Mount>(mount)?;
             mount.check_writable()?;
-            let (path, mut way) = (mount.path(&path)?, Vec::new());
-            if path.len() > daos::fs::PATH_BYTES_MAX {
-                return Err(Fault::Posix(libc::ENAMETOOLONG));
-            }
-            for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-                way.extend([b"/", name].concat());
-                match mount.fs.mkdir(&way, attributes).await {
-                    Ok(_) | Err(FsError::Exists(_)) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            match mount.fs.open_directory(&path).await {
-                // A file on the way has failed above, so it is the last name.
-                Err(FsError::NotADirectory(_)) => Err(Fault::EXIST),
-                opened => Ok(opened.map(drop)?),
-            }
+            Ok(mount
+                .fs
+                .mkdir_all(mount.path(&path)?, daos::own_attributes(&mount.fs, mode))
+                .await
+                .map(drop)?)
         })
     })
 }
@@ -124,8 +119,11 @@ unsafe extern "C" fn dfs_sys_remove_type(
         // SAFETY: C says that it is a string.
         let (path, object) = (unsafe { memory::bytes(path) }?, Out::wanted(object));
         Ok(async move |world: Rc<World>| {
-            let Place { folder, name } = Place::of_path(&world, mount, &path).await?;
+            let Place { folder, name, has_slash } = Place::of_path(&world, mount, &path).await?;
             let (name, wanted) = (name.ok_or(Fault::INVAL)?, mode & libc::S_IFMT);
+            if has_slash && folder.directory.peek(&name).await?.kind() != Kind::Directory {
+                return Err(Fault::NOTDIR);
+            }
             if wanted != 0 && folder.directory.peek(&name).await?.kind().mode_bits() != wanted {
                 return Err(Fault::INVAL);
             }

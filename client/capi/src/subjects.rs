@@ -7,12 +7,12 @@ use std::{
 
 use daos::{
     FsError, ObjectId,
-    fs::{Changes, ExtendedAttributes, Inode, SYMLINKS_MAX},
+    fs::{Changes, ExtendedAttributes, FileType, Inode, SYMLINKS_MAX},
 };
 
 use crate::{
     fault::Fault,
-    files::{Directory, Entry, File},
+    files::{Directory, Entry, File, stat_of},
     folders::{Folder, entry_or_folder},
     memory,
     mounts::Mount,
@@ -40,6 +40,21 @@ impl What {
                 .filter(|inode| inode.object == *object)
                 .ok_or_else(|| FsError::NotFound("the link was replaced".to_owned())),
         }
+    }
+
+    /// Its `struct stat`.
+    pub async fn full_stat(&self) -> Result<libc::stat, FsError> {
+        self.stat_of(&self.stat().await?).await
+    }
+
+    /// The same from attributes that were just read.
+    pub async fn stat_of(&self, inode: &Inode) -> Result<libc::stat, FsError> {
+        let stored_bytes = match self {
+            Self::File(file) => file.stored_bytes_of(inode).await?,
+            Self::Child(directory, name) => directory.stored_bytes_of(name, inode).await?,
+            Self::Folder(_) | Self::Link(..) => 0,
+        };
+        Ok(stat_of(inode, stored_bytes))
     }
 
     pub async fn apply(&self, changes: &Changes) -> Result<(), FsError> {
@@ -73,6 +88,8 @@ impl What {
 pub struct Place {
     pub folder: Folder,
     pub name: Option<Vec<u8>>,
+    /// The path ends with a slash, so it means a folder.
+    pub has_slash: bool,
 }
 
 /// The path of the folder and the last name. A path that ends with the root, `.` or `..` has no such name.
@@ -94,26 +111,52 @@ impl Place {
 
     /// The same for a path without the mount's prefix.
     pub async fn within(mount: &Rc<Mount>, path: &[u8]) -> Result<Self, Fault> {
-        let (path, name) = split(path);
+        let (has_slash, (path, name)) = (path.ends_with(b"/"), split(path));
         let directory = mount.fs.open_directory([path, b"/"].concat()).await?;
         let folder = Folder { mount: mount.clone(), directory, path: path.to_vec() };
-        Ok(Self { folder, name: name.map(<[u8]>::to_vec) })
+        Ok(Self { folder, name: name.map(<[u8]>::to_vec), has_slash })
     }
 
-    /// Where a link at this place leads, if that is wanted. The last name may be absent.
-    pub async fn followed(mut self, follows: bool) -> Result<Self, Fault> {
+    /// The same for a path from an open folder, wherever that is by now.
+    async fn below(folder: &Folder, path: &[u8]) -> Result<Self, Fault> {
+        let relative = [b"./", path].concat();
+        let (way, name) = split(&relative);
+        let directory = match folder.directory.open_path(&[way, b"/"].concat()).await {
+            // The way leads up from a folder that does not know its parent.
+            Err(FsError::NotPermitted(_)) => {
+                folder.check_path().await?;
+                return Self::within(&folder.mount, &folder.path_of(path)).await;
+            }
+            opened => opened?,
+        };
+        let folder = Folder { mount: folder.mount.clone(), directory, path: folder.path_of(way) };
+        Ok(Self { folder, name: name.map(<[u8]>::to_vec), has_slash: path.ends_with(b"/") })
+    }
+
+    /// Where a link at this place leads, if that is wanted or a slash asks for it. The last name may be absent.
+    pub async fn followed(self, follows: bool) -> Result<Self, Fault> {
+        self.followed_to_make(follows, false).await
+    }
+
+    /// The same. If the caller `makes_file`, a slash is refused.
+    pub async fn followed_to_make(mut self, follows: bool, makes_file: bool) -> Result<Self, Fault> {
         for _ in 0..=SYMLINKS_MAX {
-            let Some(name) = self.name.as_ref().filter(|_| follows) else { return Ok(self) };
+            let has_slash = self.has_slash;
+            let Some(name) = self.name.as_ref().filter(|_| follows || has_slash) else { return Ok(self) };
+            if makes_file && has_slash {
+                return Err(Fault::Posix(libc::EISDIR));
+            }
             let link = match self.folder.directory.peek(name).await {
                 Err(FsError::NotFound(_)) => None,
+                Ok(inode) if has_slash && inode.file_type == FileType::File => return Err(Fault::NOTDIR),
                 found => found?.link,
             };
             let Some(link) = link else { return Ok(self) };
-            let path = match link.starts_with(b"/") {
-                true => link,
-                false => self.folder.check_path().await.map(|()| self.folder.path_of(&link))?,
+            self = match link.starts_with(b"/") {
+                true => Self::within(&self.folder.mount, &link).await?,
+                false => Self::below(&self.folder, &link).await?,
             };
-            self = Self::within(&self.folder.mount, &path).await?;
+            self.has_slash |= has_slash;
         }
         Err(Fault::Posix(libc::ELOOP))
     }
@@ -168,7 +211,7 @@ impl Subject {
                 return Ok((entry.mount.clone(), entry.what()?));
             }
             Self::Child { mount, parent, name, follows } => {
-                (Place { folder: Folder::of(world, mount, parent)?, name }, follows)
+                (Place { folder: Folder::of(world, mount, parent)?, name, has_slash: false }, follows)
             }
             Self::Path { mount, path, follows } => (Place::of_path(world, mount, &path).await?, follows),
         };

@@ -25,11 +25,12 @@ use pyo3::{
 
 use uuid::Uuid;
 
-use crate::{epochs::Epochs, error::raised};
+use crate::{epochs::Epochs, error::raised, mailbox::Mailbox, open_files::OpenFile};
 
 /// How soon Ctrl-C is noticed by who waits for an engine.
 const SIGNALS_EVERY: Duration = Duration::from_millis(200);
-/// How often the services hear that this process lives. Else they would close its handles, some time after a restart of the engine.
+/// How often the services hear that this process lives. Else they would close its handles some time after a restart of the engine,
+/// and its epochs would be lost.
 const HELLO_EVERY: Duration = Duration::from_secs(10);
 /// How long a hello may keep others from working.
 const HELLO_FOR: Duration = Duration::from_secs(1);
@@ -64,7 +65,7 @@ impl World {
 
     /// The transactions of an open container.
     pub fn epochs_of(&self, container: &daos::Container) -> Rc<Epochs> {
-        self.epochs.borrow_mut().entry(container.handle().handle()).or_default().clone()
+        self.epochs.borrow_mut().entry(container.handle().id()).or_default().clone()
     }
 
     async fn say_hello(&self) {
@@ -76,7 +77,7 @@ impl World {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -89,7 +90,8 @@ struct Shared {
     threads: Option<Threads<World>>,
     /// The process that has made the client.
     process: u32,
-    awaited: Arc<Awaited>,
+    /// How many calls of `asyncio` are not done.
+    awaited: Arc<AtomicUsize>,
     /// The thread that works for those. It begins with the first of them.
     worker: Mutex<Option<Worker>>,
     /// To the thread that says hello. It gets the client in the end.
@@ -101,24 +103,6 @@ type Worker = (Sender<()>, Option<JoinHandle<()>>);
 
 /// The client, which nobody needs any more, and the thread that has worked for `asyncio`.
 type Last = (Threads<World>, Option<JoinHandle<()>>);
-
-/// Something that is done with Python, by who has let go of the client: Python may run any code then, also such as makes calls.
-type Told = Box<dyn FnOnce(Python<'_>) + Send>;
-
-/// Calls of `asyncio`.
-#[derive(Default)]
-struct Awaited {
-    /// How many are not done.
-    pending: AtomicUsize,
-    /// What came of others, and was not told yet.
-    done: Mutex<Vec<Told>>,
-}
-
-impl Awaited {
-    fn is_over(&self) -> bool {
-        self.pending.load(Ordering::SeqCst) == 0 || !lock(&self.done).is_empty()
-    }
-}
 
 struct Answer<T> {
     is_there: AtomicBool,
@@ -186,21 +170,18 @@ impl Link {
         let shared = self.check_process()?;
         let event_loop = RUNNING.import(py, "asyncio", "get_running_loop")?.call0()?;
         let future = event_loop.call_method0("create_future")?.unbind();
-        let (place, event_loop) = (future.clone_ref(py), event_loop.unbind());
+        let (place, mailbox) = (future.clone_ref(py), Mailbox::of(&event_loop)?);
         let (awaited, waker) = (shared.awaited.clone(), shared.threads().clone());
-        if awaited.pending.fetch_add(1, Ordering::SeqCst) > 0 {
+        if awaited.fetch_add(1, Ordering::SeqCst) > 0 {
             waker.note_further_caller();
         }
         shared.threads().launch(move |world| {
             let done = call(world);
             async move {
                 let result = done.await;
-                lock(&awaited.done).push(Box::new(move |py| {
-                    let shown = result.map_err(|error| raised(py, &error)).and_then(|value| shown(py, value));
-                    // The loop may have been closed.
-                    let _ = tell(py, &event_loop, place, shown);
-                }));
-                awaited.pending.fetch_sub(1, Ordering::SeqCst);
+                mailbox
+                    .post(place, Box::new(move |py| shown(py, result.map_err(|error| raised(py, &error))?)));
+                awaited.fetch_sub(1, Ordering::SeqCst);
                 waker.wake();
             }
         });
@@ -286,47 +267,16 @@ fn end((threads, worker): Last) {
     }
 }
 
-fn keep_working(threads: Threads<World>, awaited: Arc<Awaited>, woken: Receiver<()>) -> impl FnOnce() + Send {
+fn keep_working(
+    threads: Threads<World>,
+    awaited: Arc<AtomicUsize>,
+    woken: Receiver<()>,
+) -> impl FnOnce() + Send {
     move || {
         while woken.recv().is_ok() {
-            while awaited.pending.load(Ordering::SeqCst) > 0 || !lock(&awaited.done).is_empty() {
-                threads.work_for(Duration::MAX, || awaited.is_over());
-                let done = std::mem::take(&mut *lock(&awaited.done));
-                // There may be no Python any more.
-                Python::try_attach(|py| done.into_iter().for_each(|told| told(py)));
-            }
+            threads.work_for(Duration::MAX, || awaited.load(Ordering::SeqCst) == 0);
         }
     }
-}
-
-/// Has the loop settle a future, in its own thread.
-fn tell(
-    py: Python<'_>,
-    event_loop: &Py<PyAny>,
-    future: Py<PyAny>,
-    shown: PyResult<Py<PyAny>>,
-) -> PyResult<()> {
-    static SETTLE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let (value, error) = match shown {
-        Ok(value) => (value, None),
-        Err(error) => (py.None(), Some(error.into_value(py))),
-    };
-    let settle = SETTLE.import(py, "daos._daos", "settle")?;
-    event_loop.call_method1(py, "call_soon_threadsafe", (settle, future, value, error))?;
-    Ok(())
-}
-
-/// Gives a future its result, unless nobody wants it any more.
-#[pyfunction]
-pub fn settle(future: &Bound<'_, PyAny>, value: Py<PyAny>, error: Option<Py<PyAny>>) -> PyResult<()> {
-    if future.call_method0("done")?.extract()? {
-        return Ok(());
-    }
-    match error {
-        Some(error) => future.call_method1("set_exception", (error,))?,
-        None => future.call_method1("set_result", (value,))?,
-    };
-    Ok(())
 }
 
 /// What a Python object means.
@@ -349,7 +299,10 @@ impl Drop for Kept {
             // Whoever works next does that.
             shared.threads().launch(move |world| async move {
                 let thing = world.things.borrow_mut().remove(&number);
-                drop(thing);
+                // A file that the program forgets is closed, as Python's own are. Nobody could hear of an error.
+                if let Some(file) = thing.and_then(|thing| thing.downcast::<OpenFile>().ok()) {
+                    let _ = Rc::unwrap_or_clone(file).close().await;
+                }
             });
         }
     }

@@ -1,6 +1,6 @@
 //! What has changed between two epochs of a container.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{cell::RefCell, ffi::OsString, os::unix::ffi::OsStringExt, rc::Rc};
 
 use daos::{
     ClientEnv, DaosError, DsrError, Epoch,
@@ -35,9 +35,9 @@ pub struct FileChange {
     /// `made`, `changed`, `removed` or `moved`.
     kind: &'static str,
     /// Its path in the second epoch; of what was removed, in the first.
-    path: String,
+    path: OsString,
     /// The path from which it was moved.
-    old_path: Option<String>,
+    old_path: Option<OsString>,
     /// `file`, `directory` or `link`.
     r#type: &'static str,
 }
@@ -71,7 +71,7 @@ impl RecordChange {
 
 impl From<PathChange> for FileChange {
     fn from(change: PathChange) -> Self {
-        let text = |path: &Vec<u8>| String::from_utf8_lossy(path).into_owned();
+        let text = |path: &Vec<u8>| OsString::from_vec(path.clone());
         Self {
             kind: match change.kind {
                 ChangeKind::Made => "made",

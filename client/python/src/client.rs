@@ -162,6 +162,13 @@ impl Pool {
         self.0.call(py, list, plain)
     }
 
+    /// The UUID of the container that has this label now.
+    fn container_uuid(&self, py: Python<'_>, name: String) -> PyResult<Py<PyAny>> {
+        let find =
+            move |pool: Rc<daos::Pool>, _| async move { Ok(pool.container_uuid(&name).await?.to_string()) };
+        self.0.call(py, find, plain)
+    }
+
     /// Makes a container.
     ///
     /// `type="POSIX"` makes one for files. In a `transactional` one many changes count together. `history` is how many seconds of the past are kept;

@@ -113,6 +113,11 @@ impl Container {
         self.0.call(py, ask, plain)
     }
 
+    /// Whether it was made for files.
+    fn is_posix(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        self.0.call(py, |container: Rc<daos::Container>, _| async move { Ok(container.is_posix()) }, plain)
+    }
+
     /// A key-value store: the one with this number or ID, or a new one. `oclass` says how it is spread, such as `S1`, `SX` or `DYN_SX`.
     #[pyo3(signature = (id = None, *, oclass = None))]
     fn kv(&self, py: Python<'_>, id: Option<Name>, oclass: Option<String>) -> PyResult<Py<PyAny>> {

@@ -21,6 +21,13 @@ create_exception!(
     "Somebody has changed what an optimistic transaction has read. It has changed nothing: run it again from its beginning."
 );
 
+create_exception!(
+    daos,
+    Closed,
+    DaosError,
+    "The container was closed by an eviction, or has lost a lock or an epoch during a silence. The call has changed nothing: open it again."
+);
+
 /// What Python raises for an error. Where there is one, it is that of the operating system: `FileNotFoundError`, `PermissionError`.
 pub fn raised(py: Python<'_>, error: &daos::DaosError) -> PyErr {
     let (number, text) = (error.status(), error.to_string());
@@ -29,6 +36,9 @@ pub fn raised(py: Python<'_>, error: &daos::DaosError) -> PyErr {
     }
     if error.is_conflict() {
         return Conflict::new_err((number, text));
+    }
+    if error.is_closed() {
+        return Closed::new_err((number, format!("{text}; open the container or file again")));
     }
     if !(1..1000).contains(&number) {
         return DaosError::new_err((number, text));

@@ -1,71 +1,55 @@
 //! Files and folders of a container.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    rc::Rc,
-};
+use std::{ffi::OsString, os::unix::ffi::OsStringExt, rc::Rc};
 
 use daos::{
     Anchor, ClientEnv, DaosError, Fs, FsError, IoBuffer, Objects,
-    fs::{Attributes, FileType, Inode, SetAttributes},
+    fs::{Changes, FileType, Inode, OpenFlags, Replace, SetAttributes, Timestamp},
+    own_attributes,
 };
-use daos_xstream::join_all;
 use pyo3::{
     exceptions::PyValueError,
     prelude::*,
-    types::{PyBytes, PyDict, PyList, PyTuple},
+    types::{PyBytes, PyDict, PyList},
 };
 
 use crate::{
     calls::{There, World, nothing, object, plain},
-    memory::{Data, Memory, Name, check_room},
+    error::raised,
+    memory::{Data, Path},
+    open_files::{Draft, File, OpenDraft},
     scan,
+    whole_files::{self, Read},
 };
 
 /// Entries that one request lists.
 const ENTRIES_AT_ONCE: u32 = 500;
-/// Files that one call reads at the same time.
-const FILES_AT_ONCE: usize = 64;
 
 pub type FileSystem = Fs<Objects<ClientEnv>>;
-type OpenFile = daos::File<Objects<ClientEnv>>;
 
-fn attributes(world: &World, mode: u32) -> Attributes {
-    let identity = world.client.caller().config().identity;
-    Attributes::new(mode, identity.uid, identity.gid)
+fn timestamp(seconds: f64) -> PyResult<Timestamp> {
+    let whole = Some(seconds.floor()).filter(|whole| whole.abs() < i64::MAX as f64);
+    let whole = whole.ok_or_else(|| PyValueError::new_err(format!("{seconds} is no time")))?;
+    Ok(Timestamp { seconds: whole as i64, nanoseconds: (((seconds - whole) * 1e9) as u32).min(999_999_999) })
 }
 
-/// The path that the link at `link` names with `target`.
-fn linked_path(link: &[u8], target: &[u8]) -> Vec<u8> {
-    let folder = link.iter().rposition(|byte| *byte == b'/').filter(|_| !target.starts_with(b"/"));
-    [&link[..folder.map_or(0, |slash| slash + 1)], target].concat()
+fn closed() -> FsError {
+    FsError::Invalid("it was closed".to_owned())
 }
 
-async fn read_files(fs: &FileSystem, paths: &[Name]) -> Result<Vec<Vec<u8>>, FsError> {
-    fn split(path: &Name) -> (&[u8], &[u8]) {
-        path.0.split_at(path.0.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1))
+fn replace_of(exclusive: bool, in_place: bool) -> Replace {
+    match (exclusive, in_place) {
+        (true, _) => Replace::Never,
+        (false, true) => Replace::Contents,
+        (false, false) => Replace::Name,
     }
-    let names: BTreeSet<_> = paths.iter().map(|path| split(path).0).collect();
-    let opened = join_all(names.iter().map(|folder| fs.open_directory(folder))).await;
-    let folders: BTreeMap<_, _> = names.into_iter().zip(opened).collect();
-    let read = async |path: &Name| {
-        let (folder, name) = split(path);
-        if let Ok(folder) = &folders[folder]
-            && let Ok(bytes) = folder.read_file(name).await
-        {
-            return Ok(bytes);
-        }
-        // The whole path follows a link at its end, and gives the usual error.
-        Box::pin(fs.read_file(&path.0)).await
-    };
-    join_all(paths.iter().map(read)).await.into_iter().collect()
 }
 
 /// What is known of a file or folder.
 #[pyclass(frozen, get_all, module = "daos")]
 pub struct Entry {
     /// The last part of its path.
-    name: String,
+    name: OsString,
     /// `file`, `directory` or `link`.
     r#type: &'static str,
     /// Bytes.
@@ -78,31 +62,34 @@ pub struct Entry {
     mtime: f64,
     atime: f64,
     ctime: f64,
+    /// How many names it has.
+    nlink: u32,
     /// A number that no other file has at the same time.
     ino: u64,
     /// Where a link leads.
-    target: Option<String>,
+    target: Option<OsString>,
 }
 
 impl Entry {
     pub fn new(name: &[u8], inode: &Inode) -> Self {
-        let seconds = |nanoseconds: u64| nanoseconds as f64 / 1e9;
+        let seconds = |time: Timestamp| time.seconds as f64 + f64::from(time.nanoseconds) * 1e-9;
         Self {
-            name: String::from_utf8_lossy(name).into_owned(),
+            name: OsString::from_vec(name.to_vec()),
             r#type: match inode.file_type {
                 FileType::File => "file",
                 FileType::Directory => "directory",
                 FileType::Symlink => "link",
             },
             size: inode.size,
-            mode: inode.mode(),
+            mode: inode.kind().mode_bits() | inode.permissions,
+            nlink: inode.links(),
             uid: inode.uid,
             gid: inode.gid,
-            mtime: seconds(inode.modified),
-            atime: seconds(inode.accessed),
-            ctime: seconds(inode.changed),
+            mtime: seconds(inode.modification_time()),
+            atime: seconds(inode.access_time()),
+            ctime: seconds(inode.change_time()),
             ino: inode.number(),
-            target: inode.link.as_ref().map(|link| String::from_utf8_lossy(link).into_owned()),
+            target: inode.link.clone().map(OsString::from_vec),
         }
     }
 }
@@ -142,7 +129,7 @@ impl Mount {
 
     /// What is known of a file or folder. Of a link: of what it leads to, unless you say otherwise.
     #[pyo3(signature = (path, *, follow = true))]
-    fn stat(&self, py: Python<'_>, path: Name, follow: bool) -> PyResult<Py<PyAny>> {
+    fn stat(&self, py: Python<'_>, path: Path, follow: bool) -> PyResult<Py<PyAny>> {
         let stat = move |fs: Rc<FileSystem>, _| async move {
             let inode = if follow { fs.stat(&path.0).await? } else { fs.lstat(&path.0).await? };
             let name = path.0.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
@@ -152,12 +139,13 @@ impl Mount {
     }
 
     /// The entries of a folder.
-    #[pyo3(signature = (path = Name(b"/".to_vec())))]
-    fn list(&self, py: Python<'_>, path: Name) -> PyResult<Py<PyAny>> {
+    #[pyo3(signature = (path = Path(b"/".to_vec())))]
+    fn list(&self, py: Python<'_>, path: Path) -> PyResult<Py<PyAny>> {
         let list = move |fs: Rc<FileSystem>, _| async move {
-            let (mut entries, mut anchor) = (Vec::new(), Anchor::default());
+            let (folder, mut entries, mut anchor) =
+                (fs.open_directory(&path.0).await?, Vec::new(), Anchor::default());
             loop {
-                let page = fs.list(&path.0, &anchor, ENTRIES_AT_ONCE).await?;
+                let page = folder.list_with_attributes(&anchor, ENTRIES_AT_ONCE).await?;
                 entries.extend(page.items.iter().map(|entry| Entry::new(&entry.name, &entry.inode)));
                 match page.next {
                     Some(next) => anchor = next,
@@ -172,11 +160,11 @@ impl Mount {
     ///
     /// Conditions: `name` (a pattern such as `*.h5`), `type`, `uid`, `gid`, `larger_than` and `smaller_than` (bytes), `before` and `after`
     /// (seconds since 1970), `time` (`modified`, `accessed`, `changed` or `latest`), and `max_depth`.
-    #[pyo3(signature = (path = Name(b"/".to_vec()), **conditions))]
+    #[pyo3(signature = (path = Path(b"/".to_vec()), **conditions))]
     fn find(
         &self,
         py: Python<'_>,
-        path: Name,
+        path: Path,
         conditions: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Py<PyAny>> {
         scan::find(py, &self.0, path, scan::options_of(conditions)?)
@@ -185,11 +173,11 @@ impl Mount {
     /// Adds up what `find` would give: a dict of `Usage` by `user`, by `group`, or by `folder` for `path` and `depth` levels below it.
     ///
     /// With `stored` it counts the space that files take without their holes, instead of their sizes.
-    #[pyo3(signature = (path = Name(b"/".to_vec()), *, by = "folder", depth = 1, stored = false, **conditions))]
+    #[pyo3(signature = (path = Path(b"/".to_vec()), *, by = "folder", depth = 1, stored = false, **conditions))]
     fn du(
         &self,
         py: Python<'_>,
-        path: Name,
+        path: Path,
         by: &str,
         depth: u32,
         stored: bool,
@@ -209,69 +197,96 @@ impl Mount {
     }
 
     /// Makes a folder.
-    #[pyo3(signature = (path, mode = 0o755))]
-    fn mkdir(&self, py: Python<'_>, path: Name, mode: u32) -> PyResult<Py<PyAny>> {
-        self.act(
-            py,
-            move |fs, world| async move { fs.mkdir(&path.0, attributes(&world, mode)).await.map(drop) },
-        )
+    #[pyo3(signature = (path, mode = 0o777))]
+    fn mkdir(&self, py: Python<'_>, path: Path, mode: u32) -> PyResult<Py<PyAny>> {
+        self.act(py, move |fs, _| async move { fs.mkdir(&path.0, own_attributes(&fs, mode)).await.map(drop) })
     }
 
-    /// Makes a folder and its missing parents. Returns whether the folder is new.
-    #[pyo3(signature = (path, mode = 0o755))]
-    fn makedirs(&self, py: Python<'_>, path: Name, mode: u32) -> PyResult<Py<PyAny>> {
-        let make = move |fs: Rc<FileSystem>, world: Rc<World>| async move {
-            Ok(fs.mkdir_all(&path.0, attributes(&world, mode)).await?)
+    /// Makes a folder with this mode, and its missing parents with the usual one. Returns whether the folder is new.
+    #[pyo3(signature = (path, mode = 0o777))]
+    fn makedirs(&self, py: Python<'_>, path: Path, mode: u32) -> PyResult<Py<PyAny>> {
+        let make = move |fs: Rc<FileSystem>, _| async move {
+            let usual = own_attributes(&fs, 0o777);
+            Ok(fs
+                .mkdir_all_with(&path.0, usual, daos::fs::Attributes { permissions: mode & 0o7777, ..usual })
+                .await?)
         };
         self.0.call(py, make, plain)
     }
 
+    /// Removes a folder with all that is in it. Symbolic links are not followed.
+    fn rmtree(&self, py: Python<'_>, path: Path) -> PyResult<Py<PyAny>> {
+        self.act(py, move |fs, _| async move { fs.remove_tree(&path.0).await.map(drop) })
+    }
+
     /// Removes an empty folder.
-    fn rmdir(&self, py: Python<'_>, path: Name) -> PyResult<Py<PyAny>> {
+    fn rmdir(&self, py: Python<'_>, path: Path) -> PyResult<Py<PyAny>> {
         self.act(py, move |fs, _| async move { fs.rmdir(&path.0).await })
     }
 
     /// Removes a file or a link.
-    fn unlink(&self, py: Python<'_>, path: Name) -> PyResult<Py<PyAny>> {
+    fn unlink(&self, py: Python<'_>, path: Path) -> PyResult<Py<PyAny>> {
         self.act(py, move |fs, _| async move { fs.unlink(&path.0).await })
     }
 
     /// Gives something another name. What has that name is replaced.
-    fn rename(&self, py: Python<'_>, source: Name, target: Name) -> PyResult<Py<PyAny>> {
+    fn rename(&self, py: Python<'_>, source: Path, target: Path) -> PyResult<Py<PyAny>> {
         self.act(py, move |fs, _| async move { fs.rename(&source.0, &target.0).await })
     }
 
     /// Makes a link that leads to `target`.
-    fn symlink(&self, py: Python<'_>, target: Name, path: Name) -> PyResult<Py<PyAny>> {
+    fn symlink(&self, py: Python<'_>, target: Path, path: Path) -> PyResult<Py<PyAny>> {
+        self.act(py, move |fs, _| async move {
+            fs.symlink(&target.0, &path.0, own_attributes(&fs, 0o777)).await.map(drop)
+        })
+    }
+
+    /// Where a symbolic link leads.
+    fn readlink(&self, py: Python<'_>, path: Path) -> PyResult<Py<PyAny>> {
+        let read =
+            move |fs: Rc<FileSystem>, _| async move { Ok(OsString::from_vec(fs.readlink(&path.0).await?)) };
+        self.0.call(py, read, plain)
+    }
+
+    /// Gives a file a further name: a hard link.
+    fn link(&self, py: Python<'_>, existing: Path, new: Path) -> PyResult<Py<PyAny>> {
+        self.act(py, move |fs, _| async move { fs.link(&existing.0, &new.0).await })
+    }
+
+    /// Gives a file or folder the mode, group, times, ACLs and user attributes of `source`, which lies in the file system `of`.
+    fn copystat(&self, py: Python<'_>, path: Path, of: &Self, source: Path) -> PyResult<Py<PyAny>> {
+        let number = self.0.number_of(&of.0)?;
         self.act(py, move |fs, world| async move {
-            fs.symlink(&target.0, &path.0, attributes(&world, 0o777)).await.map(drop)
+            let of = world.get::<FileSystem>(number).ok_or_else(closed)?;
+            whole_files::copy_attributes((&of, &source.0), (&fs, &path.0)).await
         })
     }
 
     /// Sets permissions.
-    fn chmod(&self, py: Python<'_>, path: Name, mode: u32) -> PyResult<Py<PyAny>> {
+    fn chmod(&self, py: Python<'_>, path: Path, mode: u32) -> PyResult<Py<PyAny>> {
         let set = SetAttributes { permissions: Some(mode & 0o7777), ..SetAttributes::default() };
         self.act(py, move |fs, _| async move { fs.set_attributes(&path.0, set).await })
     }
 
     /// Sets the times of the last access and change, in seconds since 1970.
-    fn utime(&self, py: Python<'_>, path: Name, atime: f64, mtime: f64) -> PyResult<Py<PyAny>> {
-        let nanoseconds = |seconds: f64| Some((seconds.max(0.0) * 1e9) as u64);
-        let (accessed, modified) = (nanoseconds(atime), nanoseconds(mtime));
-        let set = SetAttributes { accessed, modified, ..SetAttributes::default() };
-        self.act(py, move |fs, _| async move { fs.set_attributes(&path.0, set).await })
+    fn utime(&self, py: Python<'_>, path: Path, atime: f64, mtime: f64) -> PyResult<Py<PyAny>> {
+        let mut changes = Changes::default();
+        (changes.accessed, changes.modified) = (Some(timestamp(atime)?), Some(timestamp(mtime)?));
+        self.act(py, move |fs, _| async move { fs.apply(&path.0, &changes).await })
     }
 
-    /// Opens a file: `r` to read, `r+` to change it, `w` to begin anew, `a` to go on at its end. With `x` there must be none yet.
+    /// Opens a file: `r` to read, `r+` to change it, `w` to begin anew, `a` to append. With `x` there must be none yet.
     ///
     /// Reads and writes say at which offset. `daos.filesystem` makes files of Python's own kind of these.
-    #[pyo3(signature = (path, mode = "r", *, permissions = 0o644))]
-    fn open(&self, py: Python<'_>, path: Name, mode: &str, permissions: u32) -> PyResult<Py<PyAny>> {
-        let (is_made, is_new, is_cut) = match mode.trim_end_matches('b') {
-            "r" | "r+" => (false, false, false),
-            "w" | "w+" => (true, false, true),
-            "x" | "x+" => (true, true, false),
-            "a" | "a+" => (true, false, false),
+    #[pyo3(signature = (path, mode = "r", *, permissions = 0o666))]
+    fn open(&self, py: Python<'_>, path: Path, mode: &str, permissions: u32) -> PyResult<Py<PyAny>> {
+        let usual = OpenFlags::default();
+        let (is_made, flags) = match mode.replacen('b', "", 1).as_str() {
+            "r" => (false, usual),
+            "r+" => (false, OpenFlags { write: true, ..usual }),
+            "w" | "w+" => (true, OpenFlags { write: true, truncate: true, ..usual }),
+            "x" | "x+" => (true, OpenFlags { write: true, exclusive: true, ..usual }),
+            "a" | "a+" => (true, OpenFlags { append: true, ..usual }),
             _ => {
                 return Err(PyValueError::new_err(format!(
                     "a file is opened as r, r+, w, x or a, not {mode:?}"
@@ -280,131 +295,105 @@ impl Mount {
         };
         let opened = self.0.opened();
         let open = move |fs: Rc<FileSystem>, world: Rc<World>| async move {
-            let mut path = path;
-            let file = loop {
-                let made = match is_made {
-                    true => fs.create(&path.0, attributes(&world, permissions)).await,
-                    false => Err(FsError::Exists(String::new())),
-                };
-                match made {
-                    Err(FsError::Exists(_)) if !is_new => {}
-                    made => break made?,
-                }
-                match fs.open(&path.0).await {
-                    // The name is a dangling link, whose target is made as POSIX does. Or the file was removed just now.
-                    Err(FsError::NotFound(_)) if is_made => {
-                        if let Ok(target) = fs.readlink(&path.0).await {
-                            path.0 = linked_path(&path.0, &target);
-                        }
-                    }
-                    file => {
-                        let file = file?;
-                        if is_cut {
-                            file.set_attributes(SetAttributes { size: Some(0), ..SetAttributes::default() })
-                                .await?;
-                        }
-                        break file;
-                    }
-                }
-            };
-            Ok(world.keep(file))
+            let create = is_made.then(|| own_attributes(&fs, permissions));
+            Ok(world.keep(fs.open_with(&path.0, OpenFlags { create, ..flags }).await?))
         };
-        self.0.call(py, open, move |py, number| plain(py, File(opened(number))))
+        self.0.call(py, open, move |py, number| plain(py, File(opened(number), flags != usual)))
     }
 
-    /// All bytes of a file.
-    fn read(&self, py: Python<'_>, path: Name) -> PyResult<Py<PyAny>> {
-        let read = move |fs: Rc<FileSystem>, _| async move { Ok(fs.read_file(&path.0).await?) };
-        self.0.call(py, read, |py, bytes: Vec<u8>| object(PyBytes::new(py, &bytes)))
+    /// The bytes of a file: all, or those of the slice `[start:end]`.
+    #[pyo3(signature = (path, start = None, end = None))]
+    fn read(&self, py: Python<'_>, path: Path, start: Option<i64>, end: Option<i64>) -> PyResult<Py<PyAny>> {
+        let read = move |fs: Rc<FileSystem>, _| async move {
+            Ok(whole_files::read_one(&fs, &path.0, (start, end)).await?)
+        };
+        self.0.call(py, read, |py, bytes: IoBuffer| object(PyBytes::new(py, bytes.as_slice())))
     }
 
     /// All bytes of each of these files. They are read at the same time, and each folder is looked up once.
-    fn read_many(&self, py: Python<'_>, paths: Vec<Name>) -> PyResult<Py<PyAny>> {
+    fn read_many(&self, py: Python<'_>, paths: Vec<Path>) -> PyResult<Py<PyAny>> {
         let read = move |fs: Rc<FileSystem>, _| async move {
-            let mut files = Vec::new();
-            for paths in paths.chunks(FILES_AT_ONCE) {
-                files.extend(read_files(&fs, paths).await?);
-            }
-            Ok(files)
+            let wanted = Vec::from_iter(paths.iter().map(|path| (&path.0[..], (None, None))));
+            Ok(whole_files::read_all(&fs, &wanted).await.into_iter().collect::<Result<Vec<_>, _>>()?)
         };
-        self.0.call(py, read, |py, files: Vec<Vec<u8>>| {
-            object(PyList::new(py, files.into_iter().map(|bytes| PyBytes::new(py, &bytes)))?)
+        self.0.call(py, read, |py, files: Vec<IoBuffer>| {
+            object(PyList::new(py, files.into_iter().map(|bytes| PyBytes::new(py, bytes.as_slice())))?)
+        })
+    }
+
+    /// The same for slices, each `(path, start, end)`. One that fails has its exception in place of its bytes.
+    fn read_slices(
+        &self,
+        py: Python<'_>,
+        slices: Vec<(Path, Option<i64>, Option<i64>)>,
+    ) -> PyResult<Py<PyAny>> {
+        let read = move |fs: Rc<FileSystem>, _| async move {
+            let wanted =
+                Vec::from_iter(slices.iter().map(|(path, start, end)| (&path.0[..], (*start, *end))));
+            Ok(whole_files::read_all(&fs, &wanted).await)
+        };
+        self.0.call(py, read, |py, slices: Vec<Read>| {
+            let shown = |read: Read| match read {
+                Ok(bytes) => PyBytes::new(py, bytes.as_slice()).into_any().unbind(),
+                Err(error) => raised(py, &error.into()).into_value(py).into_any(),
+            };
+            object(PyList::new(py, slices.into_iter().map(shown))?)
+        })
+    }
+
+    /// Gives a file these bytes in one step: readers get the old ones or the new ones. It keeps its owner, mode and ACL.
+    ///
+    /// With `exclusive` there must be none yet. A file with hard links is written in place.
+    #[pyo3(signature = (path, data, *, exclusive = false, permissions = 0o666))]
+    fn write(
+        &self,
+        py: Python<'_>,
+        path: Path,
+        data: Data,
+        exclusive: bool,
+        permissions: u32,
+    ) -> PyResult<Py<PyAny>> {
+        self.act(py, move |fs, _| async move {
+            fs.write_file(&path.0, own_attributes(&fs, permissions), data.0, replace_of(exclusive, true))
+                .await
+        })
+    }
+
+    /// Begins what `write` does, for bytes that come in pieces. Without `in_place` a file's other hard links keep the old bytes.
+    #[pyo3(signature = (path, *, exclusive = false, in_place = true, permissions = 0o666))]
+    fn draft(
+        &self,
+        py: Python<'_>,
+        path: Path,
+        exclusive: bool,
+        in_place: bool,
+        permissions: u32,
+    ) -> PyResult<Py<PyAny>> {
+        let opened = self.0.opened();
+        let begin = move |fs: Rc<FileSystem>, world: Rc<World>| async move {
+            Ok(world.keep(
+                fs.draft(&path.0, own_attributes(&fs, permissions), replace_of(exclusive, in_place)).await?,
+            ))
+        };
+        self.0.call(py, begin, move |py, number| plain(py, Draft(opened(number))))
+    }
+
+    /// Gives drafts their names. Up to 16 appear at the same moment.
+    fn publish(&self, py: Python<'_>, drafts: Vec<Py<Draft>>) -> PyResult<Py<PyAny>> {
+        let numbers =
+            drafts.iter().map(|draft| self.0.number_of(&draft.get().0)).collect::<PyResult<Vec<_>>>()?;
+        self.act(py, move |fs, world| {
+            let drafts: Option<Vec<_>> =
+                numbers.iter().map(|number| world.get::<OpenDraft>(*number)).collect();
+            async move {
+                fs.publish(&Vec::from_iter(drafts.as_ref().ok_or_else(closed)?.iter().map(|draft| &**draft)))
+                    .await
+            }
         })
     }
 
     /// In a transactional container: has everything count that was changed so far.
     fn sync(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.act(py, |fs, _| async move { fs.sync().await.map(drop) })
-    }
-}
-
-/// An open file. Reads and writes say at which offset.
-#[pyclass(frozen, module = "daos")]
-pub struct File(There);
-
-#[pymethods]
-impl File {
-    /// The same file, whose calls are awaited.
-    #[getter]
-    fn aio(&self) -> Self {
-        Self(self.0.to_async())
-    }
-
-    /// Reads up to so many bytes at an offset: fewer at the end of the file. They are not copied.
-    fn read(&self, py: Python<'_>, offset: u64, length: usize) -> PyResult<Py<PyAny>> {
-        check_room(length)?;
-        let read = move |file: Rc<OpenFile>, _| async move {
-            let (mut bytes, read) = file.read(offset, IoBuffer::for_overwrite(length)).await;
-            bytes.set_len(read?);
-            Ok(bytes)
-        };
-        self.0.call(py, read, |py, bytes: IoBuffer| plain(py, Memory::new(bytes)))
-    }
-
-    /// Writes bytes at an offset.
-    fn write(&self, py: Python<'_>, offset: u64, data: Data) -> PyResult<Py<PyAny>> {
-        let write = move |file: Rc<OpenFile>, _| async move { Ok(file.write(offset, data.0).await.1?) };
-        self.0.call(py, write, nothing)
-    }
-
-    /// Bytes of the file.
-    fn size(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.0.call(py, |file: Rc<OpenFile>, _| async move { Ok(file.size().await?) }, plain)
-    }
-
-    /// Cuts the file, or makes it longer.
-    fn truncate(&self, py: Python<'_>, size: u64) -> PyResult<Py<PyAny>> {
-        let set = SetAttributes { size: Some(size), ..SetAttributes::default() };
-        let cut = move |file: Rc<OpenFile>, _| async move { Ok(file.set_attributes(set).await?) };
-        self.0.call(py, cut, nothing)
-    }
-
-    /// Has everything that was written survive any crash.
-    fn sync(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.0.call(py, |file: Rc<OpenFile>, _| async move { Ok(file.sync().await?) }, nothing)
-    }
-
-    /// Closes the file.
-    fn close(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.0.close(py, |file: OpenFile| async move { Ok(file.close().await?) })
-    }
-
-    fn __enter__(this: Py<Self>) -> PyResult<Py<Self>> {
-        this.get().0.check_sync()?;
-        Ok(this)
-    }
-
-    fn __aenter__(this: Py<Self>, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        this.get().0.pass(py, this.clone_ref(py).into_any())
-    }
-
-    #[pyo3(signature = (*_error))]
-    fn __aexit__(&self, py: Python<'_>, _error: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
-        Self(self.0.to_async()).close(py)
-    }
-
-    #[pyo3(signature = (*_error))]
-    fn __exit__(&self, py: Python<'_>, _error: &Bound<'_, PyTuple>) -> PyResult<()> {
-        self.close(py).map(drop)
     }
 }

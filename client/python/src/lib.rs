@@ -14,24 +14,27 @@ mod container;
 mod epochs;
 mod error;
 mod files;
+mod mailbox;
 mod memory;
 mod objects;
+mod open_files;
 mod optimistic;
 mod scan;
+mod whole_files;
 
 /// The module `daos._daos`.
 #[pyo3::pymodule]
 mod _daos {
     #[pymodule_export]
     use crate::{
-        calls::settle,
         changes::{Changes, FileChange, RecordChange},
         client::{Client, Pool, connect},
         container::{Container, Transaction},
-        error::{Conflict, DaosError, Interrupted},
-        files::{Entry, File, Mount},
+        error::{Closed, Conflict, DaosError, Interrupted},
+        files::{Entry, Mount},
         memory::{Mapped, Memory},
         objects::{Array, Document, Kv},
+        open_files::{Draft, File},
         optimistic::OptimisticTransaction,
         scan::{Found, Scan, Usage},
     };

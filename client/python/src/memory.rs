@@ -2,6 +2,7 @@
 
 use std::{
     ffi::{c_int, c_void},
+    path::PathBuf,
     sync::{Arc, OnceLock},
 };
 
@@ -130,7 +131,9 @@ impl<'py> FromPyObject<'_, 'py> for Data {
             ));
         }
         if !view.is_c_contiguous() {
-            return Err(PyValueError::new_err("the bytes do not lie in one piece: copy the array first"));
+            return Err(PyValueError::new_err(
+                "the bytes do not lie in one piece: copy them first, as numpy.ascontiguousarray does",
+            ));
         }
         let mut copy = IoBuffer::for_overwrite(view.len_bytes());
         let bytes = copy.as_mut_slice();
@@ -143,7 +146,22 @@ impl<'py> FromPyObject<'_, 'py> for Data {
     }
 }
 
-/// A key or a path: bytes, or text as UTF-8.
+/// A path, as the functions of `os` take it. Bytes that are no text are surrogates in a `str`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct Path(pub Vec<u8>);
+
+impl<'py> FromPyObject<'_, 'py> for Path {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        match object.cast::<PyBytes>() {
+            Ok(bytes) => Ok(Self(bytes.as_bytes().to_vec())),
+            Err(_) => Ok(Self(object.extract::<PathBuf>()?.into_os_string().into_encoded_bytes())),
+        }
+    }
+}
+
+/// A key: bytes, or text as UTF-8.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name(pub Vec<u8>);
 
@@ -166,9 +184,11 @@ const USUAL_BYTES: usize = 64 << 20;
 
 /// Refuses what this machine has no room for. Without that the process would end.
 pub fn check_room(length: usize) -> PyResult<()> {
-    if length <= USUAL_BYTES {
-        return Ok(());
-    }
-    let mut room: Vec<u8> = Vec::new();
-    room.try_reserve_exact(length).map_err(|_| PyMemoryError::new_err(format!("no room for {length} bytes")))
+    has_room(length)
+        .then_some(())
+        .ok_or_else(|| PyMemoryError::new_err(format!("no room for {length} bytes")))
+}
+
+pub fn has_room(length: usize) -> bool {
+    length <= USUAL_BYTES || Vec::<u8>::new().try_reserve_exact(length).is_ok()
 }

@@ -18,7 +18,7 @@ use pyo3::{
 use crate::{
     calls::{There, World, object, plain},
     files::{Entry, FileSystem},
-    memory::Name,
+    memory::Path,
 };
 
 /// A name that a scan has found.
@@ -142,7 +142,7 @@ fn timestamp_of(seconds: f64) -> PyResult<Timestamp> {
     time.ok_or_else(|| PyValueError::new_err("a time is a finite number of seconds since 1970"))
 }
 
-pub fn find(py: Python<'_>, mount: &There, path: Name, options: ScanOptions) -> PyResult<Py<PyAny>> {
+pub fn find(py: Python<'_>, mount: &There, path: Path, options: ScanOptions) -> PyResult<Py<PyAny>> {
     let opened = mount.opened();
     let begin = move |fs: Rc<FileSystem>, world: Rc<World>| async move {
         Ok(world.keep(RefCell::new(Some(fs.scan(&path.0, options).await?))))
@@ -153,7 +153,7 @@ pub fn find(py: Python<'_>, mount: &There, path: Name, options: ScanOptions) -> 
 pub fn du(
     py: Python<'_>,
     mount: &There,
-    (path, options): (Name, ScanOptions),
+    (path, options): (Path, ScanOptions),
     (by, depth): (&str, u32),
 ) -> PyResult<Py<PyAny>> {
     let by = match by {

@@ -267,8 +267,7 @@ impl Gateway {
             return Ok(bucket);
         }
         let uuid = meant.0.uuid.to_string();
-        let open =
-            async |options| self.with_pool(async |pool| pool.container_open(&uuid, options).await).await;
+        let open = async |options| self.pool.container_open(&uuid, options).await;
         let container = match open(if writes && meant.1.is_none() {
             OpenOptions::WRITE
         } else {
@@ -311,11 +310,8 @@ impl Gateway {
         if !pace::admits(key.user.uid, self.clock().now()) {
             return Err(error!(SlowDown, "this user has created too many buckets in a row; try again"));
         }
-        let uuid = self
-            .with_pool(async |pool| pool.container_create_posix(None, FormatOptions::default()).await)
-            .await?
-            .to_string();
-        let container = self.pool().container_open(&uuid, OpenOptions::WRITE).await?;
+        let uuid = self.pool.container_create_posix(None, FormatOptions::default()).await?.to_string();
+        let container = self.pool.container_open(&uuid, OpenOptions::WRITE).await?;
         let (uid, gid) = (Some(key.user.uid), Some(key.user.gid));
         let prepare = async {
             container
@@ -341,11 +337,8 @@ impl Gateway {
                 (named.map_err(DaosError::from), is_taken)
             }
         };
-        let _ = if is_unused {
-            self.pool().container_destroy(&uuid, true).await
-        } else {
-            container.close().await
-        };
+        let _ =
+            if is_unused { self.pool.container_destroy(&uuid, true).await } else { container.close().await };
         match outcome {
             Err(error) if error.status() == Status::EXISTS.0 => {
                 existing().await?.then_some(()).ok_or_else(|| {
@@ -375,7 +368,7 @@ impl Gateway {
         // Nobody else can write now, so no acknowledged object comes after this check.
         let bucket = Bucket::load(name, &(export, None), Rc::new(Handle(self, claimed?)), None).await?;
         bucket.check_empty().await?;
-        Ok(self.pool().container_destroy(&bucket.export.uuid.to_string(), true).await?)
+        Ok(self.pool.container_destroy(&bucket.export.uuid.to_string(), true).await?)
     }
 
     /// Waits until other gateways have closed a container, and opens it as its only writer.
@@ -384,7 +377,7 @@ impl Gateway {
         while self.clock().now() < end {
             self.tidy();
             self.sleep(Duration::from_millis(20)).await;
-            match self.pool().container_claim(&container.to_string(), false).await {
+            match self.pool.container_claim(&container.to_string(), false).await {
                 Err(error) if error.status() == Status::IN_USE.0 => {}
                 claimed => return Ok(claimed?),
             }

@@ -1,13 +1,11 @@
 //! What the requests of one thread share: its client, and what it knows of keys and buckets.
 
-use std::{cell::RefCell, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
 use daos::{Capabilities, Client, ClientClock, DaosError, Ownership, Pool, s3::S3Key};
 use daos_dsm::access::{Resource, Rights, User};
 use daos_xstream::{
-    Class, Clock, Env, Rng,
-    rpc::Status,
-    spawn_joined,
+    Class, Clock, Env, Rng, spawn_joined,
     sync::{Receiver, Semaphore},
 };
 use uuid::Uuid;
@@ -34,7 +32,7 @@ pub struct Gateway {
     pub lookups: Rc<Semaphore>,
     /// A listing holds many entries, so only a few run at once.
     pub listings: Rc<Semaphore>,
-    pool: RefCell<Pool>,
+    pub pool: Pool,
     keys: Cache<S3Key>,
 }
 
@@ -68,29 +66,9 @@ impl Gateway {
             lookups,
             cors: Cache::new(),
             listings: Semaphore::new(8),
-            pool: pool.into(),
+            pool,
             keys,
         })))
-    }
-
-    pub fn pool(&self) -> Pool {
-        self.pool.borrow().clone()
-    }
-
-    /// Makes a call, and again with a new connection if the old one was evicted.
-    pub async fn with_pool<T>(
-        &self,
-        call: impl AsyncFn(Pool) -> std::result::Result<T, DaosError>,
-    ) -> std::result::Result<T, DaosError> {
-        let old = self.pool();
-        match call(old.clone()).await {
-            Err(error) if error.status() == Status::BAD_HANDLE.0 => {}
-            outcome => return outcome,
-        }
-        let new = self.client.pool_connect(&self.pool_uuid.to_string()).await?;
-        let is_first = self.pool().handle().handle() == old.handle().handle();
-        let _ = if is_first { self.pool.replace(new) } else { new }.disconnect().await;
-        call(self.pool()).await
     }
 
     pub async fn key(&self, id: &str) -> Result<Rc<S3Key>> {

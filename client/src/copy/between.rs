@@ -97,6 +97,7 @@ async fn start<E: Env, T: Store>(
     // As everywhere: what is copied to a folder comes into it.
     let place = match job.fs.open_directory(to).await {
         Ok(parent) => Place { parent, name: from_name.to_vec(), path: [to, &b"/"[..], from_name].concat() },
+        Err(error) if !error.is_absence() => return Err(write(error)),
         Err(_) => {
             let (to_parent, to_name) = split(to);
             let parent = job.fs.open_directory(to_parent).await.map_err(write)?;

@@ -39,7 +39,7 @@ pub(super) async fn start<E: Env, T: Store>(
             make_local_directory(to)?;
         }
         let xattrs = directory.extended_attributes().await.map_err(failed)?;
-        directories.push((to.to_owned(), job.copy_of(&inode, xattrs, to)));
+        directories.push((to.to_owned(), job.local_copy_of(&inode, xattrs, to)));
         return export_tree(job, directory, to, directories).await;
     }
     let entry = from.strip_suffix(b"/").unwrap_or(from);
@@ -194,7 +194,7 @@ async fn export_entry<E: Env, T: Store>(
         Err(FsError::NotFound(_)) => return Ok(None),
         read => read.map_err(|error| container(&to, error))?,
     };
-    let original = job.copy_of(&inode, xattrs, &to);
+    let original = job.local_copy_of(&inode, xattrs, &to);
     let turn = job.local_copies.turn(inode.object.to_parts().into(), inode.links().into()).await;
     // Where the local file system has no hard links, each name gets a copy.
     if turn

@@ -33,7 +33,8 @@ pub(super) async fn start<E: Env, T: Store>(
 ) -> Result<(), CopyError> {
     let failed = |error| container(from, error);
     if meta.is_dir() {
-        let original = originals::of_local(job.options, from, meta).map_err(|error| local(from, error))?;
+        let original = originals::of_local((job.options, job.fs.user()), from, meta)
+            .map_err(|error| local(from, error))?;
         let (directory, fresh) = make_top(job, to, &original, from).await.map_err(failed)?;
         return import_tree(job, from, directory, fresh).await;
     }
@@ -69,8 +70,8 @@ async fn import_tree<E: Env, T: Store>(
             let kind = entry.file_type().map_err(|error| local(&from, error))?;
             if kind.is_dir() {
                 let meta = entry.metadata().map_err(|error| local(&from, error))?;
-                let original =
-                    originals::of_local(job.options, &from, &meta).map_err(|error| local(&from, error))?;
+                let original = originals::of_local((job.options, job.fs.user()), &from, &meta)
+                    .map_err(|error| local(&from, error))?;
                 let made = make_directory(job, (&directory, &name), &original, &from).await;
                 let (child, fresh) = made.map_err(|error| container(&from, error))?;
                 pending.push((from, child, fresh));
@@ -103,7 +104,8 @@ async fn import_entry<E: Env, T: Store>(
         job.done(|progress| progress.skipped += 1);
         return Ok(());
     }
-    let mut original = originals::of_local(job.options, &from, &meta).map_err(|error| local(&from, error))?;
+    let mut original = originals::of_local((job.options, job.fs.user()), &from, &meta)
+        .map_err(|error| local(&from, error))?;
     let turn = job.stored_copies.turn([meta.dev(), meta.ino(), 0], meta.nlink()).await;
     if link_to_copy(job, turn.as_ref(), (&parent, &name), original.kind)
         .await

@@ -55,6 +55,7 @@ impl<E: Env, T: Store> Job<E, T> {
         (options, trust): (CopyOptions, Trust),
         report: Box<dyn FnMut(&Progress)>,
     ) -> Rc<Self> {
+        fs.begin_copy();
         Rc::new(Self {
             env: env.clone(),
             fs: fs.clone(),
@@ -75,9 +76,29 @@ impl<E: Env, T: Store> Job<E, T> {
         })
     }
 
-    /// What the copy of an entry of a container is to be like. `path` is for warnings.
+    /// What the copy of an entry of a container is to be like in this job's container. `path` is for warnings.
     pub(super) fn copy_of(&self, inode: &Inode, xattrs: ExtendedAttributes, path: &Path) -> NewEntry {
-        let mut new = originals::for_copy(self.options, originals::of_inode(inode, xattrs), path);
+        self.copy_for(self.fs.user(), inode, xattrs, path)
+    }
+
+    /// The same for a copy on this machine.
+    pub(super) fn local_copy_of(&self, inode: &Inode, xattrs: ExtendedAttributes, path: &Path) -> NewEntry {
+        self.copy_for(
+            (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw()),
+            inode,
+            xattrs,
+            path,
+        )
+    }
+
+    fn copy_for(
+        &self,
+        caller: (u32, u32),
+        inode: &Inode,
+        xattrs: ExtendedAttributes,
+        path: &Path,
+    ) -> NewEntry {
+        let mut new = originals::for_copy((self.options, caller), originals::of_inode(inode, xattrs), path);
         self.trust.apply(&mut new, path);
         new
     }

@@ -35,9 +35,12 @@ fn new_entry(kind: Kind, (mode, uid, gid): (u32, u32, u32), times: [Timestamp; 2
 }
 
 /// Gives an entry to the caller, unless owners are preserved. `path` is for warnings.
-pub(super) fn for_copy(options: CopyOptions, mut new: NewEntry, path: &Path) -> NewEntry {
+pub(super) fn for_copy(
+    (options, caller): (CopyOptions, (u32, u32)),
+    mut new: NewEntry,
+    path: &Path,
+) -> NewEntry {
     if !options.owners {
-        let caller = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         new.attributes.permissions = privileges::permissions_for(&new, caller, path);
         (new.attributes.uid, new.attributes.gid) = caller;
     }
@@ -45,7 +48,11 @@ pub(super) fn for_copy(options: CopyOptions, mut new: NewEntry, path: &Path) -> 
 }
 
 /// What the copy of a local file is to be like.
-pub(super) fn of_local(options: CopyOptions, path: &Path, meta: &fs::Metadata) -> io::Result<NewEntry> {
+pub(super) fn of_local(
+    options: (CopyOptions, (u32, u32)),
+    path: &Path,
+    meta: &fs::Metadata,
+) -> io::Result<NewEntry> {
     let time = |seconds: i64, nanoseconds: i64| Timestamp { seconds, nanoseconds: nanoseconds as u32 };
     let times = [time(meta.atime(), meta.atime_nsec()), time(meta.mtime(), meta.mtime_nsec())];
     let kind = Kind::of_mode(meta.mode()).ok_or(io::ErrorKind::Unsupported)?;

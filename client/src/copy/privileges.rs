@@ -34,7 +34,7 @@ impl Trust {
     ///
     /// It does not trust one whose access list cannot be read, nor a read-only copy, whose source has another list.
     pub async fn of<E: Env>(container: &Container<E>) -> Self {
-        let (handle, caller) = (container.handle(), container.client().caller().config().identity.uid);
+        let (handle, caller) = (container.handle(), container.handle().user().uid);
         let is_private =
             handle.get_acl().await.is_ok_and(|ownership| !others_can_write(&ownership, &[caller]));
         match is_private && matches!(handle.copy_state().await, Ok(None)) {

@@ -68,7 +68,8 @@ fn has_prefix(snapshot: &SnapshotEntry, prefix: &str) -> bool {
 }
 
 impl<E: Env> Container<E> {
-    fn is_posix(&self) -> bool {
+    /// Whether it was made for files.
+    pub fn is_posix(&self) -> bool {
         self.handle().properties().layout == "POSIX"
     }
 

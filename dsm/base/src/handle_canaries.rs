@@ -28,3 +28,5 @@ pub const STALE_ADVICE: Defect = Defect::Named("stale-advice");
 pub const UNGATHERED_QUESTIONS: Defect = Defect::Named("ungathered-questions");
 /// A handle stays open although its user was taken off an access list.
 pub const KEPT_ACCESS: Defect = Defect::Named("kept-access");
+/// An eviction on request is not counted, so its clients resume their handles.
+pub const UNCOUNTED_EVICTION: Defect = Defect::Named("uncounted-eviction");

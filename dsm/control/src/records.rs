@@ -27,6 +27,7 @@
 //!             j CONTAINER                the user who pays for it, if that is not its owner; from feature level 3 on
 //!             n CONTAINER USER           that user and the bytes that she has added as a guest, in the same. Nil: the pool's attributes
 //!             u CONTAINER                the stranger who has chosen its owner or label, in the same
+//!             z CONTAINER                how often its handles were evicted on request, from feature level 4 on. Nil: those of the pool
 //!             list                       (empty): the pool's list is not one that earlier releases gave by default; from feature level 4 on
 //!             past                       the number that renews all identities of snapshots, after a loss
 //! Attributes  NAME                       value
@@ -354,6 +355,8 @@ pub enum Kind {
     Share,
     /// The stranger who has chosen a container's owner or label.
     Stranger,
+    /// The count of a container's evictions, or of the pool's.
+    Evictions,
 }
 
 /// Key of a record of a kind, below one or two names.
@@ -384,6 +387,7 @@ pub fn key(kind: Kind, parts: &[&[u8]]) -> Vec<u8> {
         Kind::Payer => b'j',
         Kind::Share => b'n',
         Kind::Stranger => b'u',
+        Kind::Evictions => b'z',
     };
     [&[letter, b' '], parts.concat().as_slice()].concat()
 }

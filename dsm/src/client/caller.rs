@@ -50,6 +50,8 @@ pub struct ClientConfig {
     pub pause_min: Duration,
     /// The longest pause.
     pub pause_max: Duration,
+    /// Handles that were closed while the client was silent are opened again when they are needed.
+    pub resumes: bool,
 }
 
 impl ClientConfig {
@@ -62,6 +64,7 @@ impl ClientConfig {
             call_timeout: Duration::from_secs(60),
             pause_min: Duration::from_micros(200),
             pause_max: Duration::from_millis(200),
+            resumes: false,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     cell::Cell,
     convert::Infallible,
+    mem::take,
     pin::{Pin, pin},
     rc::Rc,
 };
@@ -26,7 +27,7 @@ use crate::{
             EpochCommit, EpochDiscard, EpochRequest, HandlesClosed, Label, Name, PropertiesSet, SetAcl,
             SetOwner, SnapshotCreate, SnapshotEntry, SnapshotList, SnapshotListRequest, SwapAcl,
         },
-        handles::{ContainerInfo, OpenMode, Origin},
+        handles::{ContainerInfo, OpenMode, OpenTerms, Origin, Standing},
         module,
     },
 };
@@ -35,10 +36,12 @@ mod copies;
 mod credits;
 mod failed_opens;
 mod quotas;
+mod resuming;
 mod times;
 mod witnesses;
 
 use copies::View;
+use resuming::Resumption;
 use witnesses::Witnesses;
 
 /// Names of attributes that one request carries: as many as always fit.
@@ -82,7 +85,12 @@ pub struct ContainerHandle<E: Env>(Rc<Inner<E>>);
 
 struct Inner<E: Env> {
     pool: PoolHandle<E>,
-    handle: Uuid,
+    /// The UUID with which it was opened.
+    id: Uuid,
+    /// Its UUID now.
+    handle: Cell<Uuid>,
+    user: Identity,
+    resumption: Resumption,
     container: Uuid,
     properties: ContainerProperties,
     levels: Option<Levels>,
@@ -102,7 +110,7 @@ impl<E: Env> Clone for ContainerHandle<E> {
     }
 }
 
-/// What another process needs to use the handle. The container's [`Levels`] follow, if it has some.
+/// What another process needs to use the handle. The container's optional [`Levels`] and the handle's user follow.
 #[derive(Serialize, Deserialize)]
 struct Global {
     handle: Uuid,
@@ -122,35 +130,43 @@ impl<E: Env> ContainerHandle<E> {
         let handle = new_uuid(pool.caller().env());
         let OpenOptions { capabilities, hold, shared } = options;
         let request = ContainerOpen { pool_handle: pool.handle(), container, capabilities, hold, shared };
+        let mode = if let Opening::WithMode(mode) = opening { Some(mode) } else { None };
         let opened = async {
-            let (opened, levels): (ContainerOpened, Option<Levels>) = match opening {
-                Opening::WithMode(mode) => {
-                    pool.call_with(handle, module::CONTAINER, container::OPEN_WITH_MODE, &(&request, mode))
-                        .await
-                }
-                Opening::Claimed { force } => {
-                    pool.call_with(handle, module::CONTAINER, container::OPEN_CLAIMED, &(&request, force))
-                        .await
-                }
-                Opening::Plain => {
-                    pool.call_with(handle, module::CONTAINER, container::OPEN_LEVELLED, &request).await
-                }
-            }?;
+            let (opened, levels, standing): (ContainerOpened, Option<Levels>, Option<Standing>) =
+                match opening {
+                    Opening::Claimed { force } => {
+                        let request = (&request, force);
+                        let (opened, levels) = pool
+                            .call_with(handle, module::CONTAINER, container::OPEN_CLAIMED, &request)
+                            .await?;
+                        (opened, levels, None)
+                    }
+                    Opening::Plain | Opening::WithMode(_) => {
+                        let request = (&request, OpenTerms { mode, resumes: None });
+                        let (opened, levels, standing) =
+                            pool.call_with(handle, module::CONTAINER, container::OPEN, &request).await?;
+                        (opened, levels, Some(standing))
+                    }
+                };
             if levels.is_some_and(|levels| !pool.map().has_level(levels.of(0))) {
                 pool.refresh_map().await?;
             }
-            Ok((opened, levels))
+            Ok((opened, levels, standing))
         };
-        let (opened, levels) = match opened.await {
+        let (opened, levels, standing) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
                 failed_opens::close_failed_open(pool, handle);
                 return Err(error);
             }
         };
+        let config = pool.caller().config();
         Ok(Self(Rc::new(Inner {
+            user: standing.map_or(config.identity, |standing| standing.user),
+            resumption: Resumption::of(options, mode, standing.filter(|_| config.resumes)),
             pool,
-            handle,
+            id: handle,
+            handle: Cell::new(handle),
             container: opened.uuid,
             view: Cell::new(if matches!(opening, Opening::Claimed { .. }) {
                 View::Present
@@ -171,28 +187,32 @@ impl<E: Env> ContainerHandle<E> {
     /// [shared](OpenOptions::shared), or it ends with the process that opened it.
     pub fn local_to_global(&self) -> Vec<u8> {
         let mut bytes = control::encode(&Global {
-            handle: self.0.handle,
+            handle: self.handle(),
             container: self.0.container,
             properties: self.0.properties.clone(),
             capabilities: self.0.capabilities,
             held: self.held(),
         });
-        bytes.extend(self.0.levels.iter().flat_map(control::encode));
+        bytes.extend(control::encode(&(self.0.levels, self.0.user)));
         bytes
     }
 
     /// Rebuilds a handle that another process has packed.
     pub fn global_to_local(pool: PoolHandle<E>, bytes: &[u8]) -> Result<Self, DsmError> {
-        let (Global { handle, container, properties, capabilities, held }, levels) =
-            match control::decode(bytes) {
-                Ok((global, levels)) => (global, Some(levels)),
-                Err(_) => (control::decode(bytes)?, None),
-            };
+        // A mount of release 0.4.0 hands its handle over without a user, and with its levels if it has some.
+        let own = pool.caller().config().identity;
+        let (Global { handle, container, properties, capabilities, held }, levels, user) =
+            control::decode(bytes)
+                .or_else(|_| control::decode(bytes).map(|(global, levels)| (global, Some(levels), own)))
+                .or_else(|_| control::decode(bytes).map(|global| (global, None, own)))?;
         let (held, losses) = (Cell::new(held), Some(Cell::new(pool.caller().losses())));
         let view = Cell::new(View::of(&properties));
         Ok(Self(Rc::new(Inner {
             pool,
-            handle,
+            id: handle,
+            handle: Cell::new(handle),
+            user,
+            resumption: Resumption::never(),
             container,
             properties,
             levels,
@@ -207,17 +227,31 @@ impl<E: Env> ContainerHandle<E> {
 
     /// Closes the handle. What it did not commit is discarded.
     pub async fn close(self) -> Result<(), DsmError> {
+        let _no_resumption = self.0.resumption.end().await;
         self.call(container::CLOSE, &()).await
     }
 
     /// Closes all other handles that the same user has of the container.
     pub async fn close_others(&self) -> Result<EpochState, DsmError> {
-        self.change_epochs(container::CLOSE_OTHERS, self.0.pool.new_request(), &()).await
+        let state = self.change_epochs(container::CLOSE_OTHERS, self.0.pool.new_request(), &()).await?;
+        self.0.resumption.note_own_eviction();
+        Ok(state)
     }
 
-    /// The handle's UUID.
+    /// The handle's UUID. It gets another one when it is resumed.
+    #[inline]
     pub fn handle(&self) -> Uuid {
-        self.0.handle
+        self.0.handle.get()
+    }
+
+    /// The UUID with which it was opened.
+    pub fn id(&self) -> Uuid {
+        self.0.id
+    }
+
+    /// Its user, as the engines know that user.
+    pub fn user(&self) -> Identity {
+        self.0.user
     }
 
     /// The container.
@@ -386,7 +420,7 @@ impl<E: Env> ContainerHandle<E> {
 
     /// The handle's [alias](crate::alias). It names the handle in records that others read, and to [`closed`](Self::closed).
     pub fn public_name(&self) -> Uuid {
-        alias_of(self.0.handle)
+        alias_of(self.handle())
     }
 
     /// Which of these handles of the same container are closed. None of those is ever open again.
@@ -498,8 +532,17 @@ impl<E: Env> ContainerHandle<E> {
         number: u64,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        let change = self.0.pool.change(self.0.handle, (module::CONTAINER, procedure), number, request);
-        self.keeping_pool_handle(pin!(change)).await
+        let mut may_repeat = true;
+        loop {
+            let handle = self.handle();
+            let change = self.0.pool.change(handle, (module::CONTAINER, procedure), number, request);
+            match self.keeping_pool_handle(pin!(change)).await {
+                Err(error) if error.status() == Status::BAD_HANDLE && take(&mut may_repeat) => {
+                    self.resume(handle, error).await?
+                }
+                outcome => return outcome,
+            }
+        }
     }
 
     async fn call<Request: Serialize, Answer: DeserializeOwned>(
@@ -507,8 +550,17 @@ impl<E: Env> ContainerHandle<E> {
         procedure: u8,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        let call = self.0.pool.call_with(self.0.handle, module::CONTAINER, procedure, request);
-        self.keeping_pool_handle(pin!(call)).await
+        let mut may_repeat = procedure != container::CLOSE;
+        loop {
+            let handle = self.handle();
+            let call = self.0.pool.call_with(handle, module::CONTAINER, procedure, request);
+            match self.keeping_pool_handle(pin!(call)).await {
+                Err(error) if error.status() == Status::BAD_HANDLE && take(&mut may_repeat) => {
+                    self.resume(handle, error).await?
+                }
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Awaits a call, and uses the pool handle after each lost connection. The service would evict it, unless this handle was opened

@@ -23,7 +23,8 @@ pub use container::{ContainerHandle, OpenOptions};
 pub use error::DsmError;
 pub use management::{PoolSpec, Service};
 pub use object::{
-    Fetched, FetchedData, ObjectAddress, ObjectIo, OpenedEntry, Parts, ReadPiece, StagedWrite, UNAWAITED_CELL,
+    Fetched, FetchedData, ObjectAddress, ObjectIo, OpenedEntry, Parts, ReadPiece, StagedWrite,
+    UNAWAITED_CELL, UNPINNED_CHANGE,
 };
 pub use pool::PoolHandle;
 

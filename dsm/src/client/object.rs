@@ -7,9 +7,10 @@ use std::{
 
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{
-    Access, Env, IoBuffer, RemoteBuffer, Rng,
+    Access, Env, IoBuffer, RemoteBuffer, Rng, Time,
     rpc::{OrderedCall, Status},
 };
+use uuid::Uuid;
 
 use super::{ContainerHandle, DsmError, data_threads::BulkRequest};
 use crate::rpc::{
@@ -28,6 +29,7 @@ mod entries;
 mod exchange;
 mod fetched;
 mod growth;
+mod lapses;
 mod limits;
 mod offload;
 mod pieces;
@@ -39,6 +41,7 @@ mod widths;
 use calls::Calls;
 pub use entries::OpenedEntry;
 pub use fetched::{Fetched, FetchedData, ReadPiece};
+pub use lapses::UNPINNED_CHANGE;
 use limits::{check_count, check_keys, check_length, overhead, too_far};
 use offload::Declined;
 pub use staging::{StagedWrite, UNAWAITED_CELL};
@@ -113,6 +116,8 @@ pub struct ObjectIo<E: Env> {
     shared: Rc<Shared>,
     /// How many failures the class of an object survives.
     failures: fn(ObjectId) -> u8,
+    /// See [`pinned`](Self::pinned).
+    pin: Option<Uuid>,
 }
 
 #[derive(Default)]
@@ -124,6 +129,8 @@ struct Shared {
     lost: Cell<bool>,
     /// The numbers of changes that must not be made twice.
     calls: Calls,
+    /// Until then a change needs no check whether the handle is still open.
+    unchecked_until: Cell<Option<Time>>,
 }
 
 /// The bytes of a buffer as an extent at `offset`, or as a value if there is no offset.
@@ -137,7 +144,7 @@ fn record_of<'a>(key: &'a [u8], offset: Option<u64>, buffer: &'a IoBuffer) -> [U
 
 impl<E: Env> Clone for ObjectIo<E> {
     fn clone(&self) -> Self {
-        Self { container: self.container.clone(), shared: self.shared.clone(), failures: self.failures }
+        Self { container: self.container.clone(), shared: self.shared.clone(), ..*self }
     }
 }
 
@@ -145,7 +152,9 @@ impl<E: Env> ObjectIo<E> {
     pub(super) fn new(container: ContainerHandle<E>) -> Self {
         let client = container.caller().env().rng().next_u64().max(1);
         let shared = Rc::new(Shared { calls: Calls::new(client), ..Shared::default() });
-        Self { container, shared, failures: |_| 0 }
+        let io = Self { container, shared, failures: |_| 0, pin: None };
+        io.note_open();
+        io
     }
 
     /// The container handle.

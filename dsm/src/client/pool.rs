@@ -1,10 +1,16 @@
 //! A connection to a pool.
 
-use std::{any::Any, cell::RefCell, rc::Rc, time::Duration};
+use std::{
+    any::Any,
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_xstream::{
     Address, Env, boxed,
     rpc::{Call, Opcode},
+    sync::Semaphore,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -27,6 +33,8 @@ use crate::{
     },
 };
 
+mod reconnecting;
+
 /// An open handle of a pool. Clones are the same handle.
 ///
 /// Dropping it does not close it: [`disconnect`](Self::disconnect) does, and so does the end of the process.
@@ -35,7 +43,10 @@ pub struct PoolHandle<E: Env>(Rc<Inner<E>>);
 struct Inner<E: Env> {
     caller: Caller<E>,
     service: Rc<[Vec<Address>]>,
-    handle: Uuid,
+    handle: Cell<Uuid>,
+    /// What it connects with again. `None` once it is disconnected, and for the handle of another process.
+    capabilities: Cell<Option<Capabilities>>,
+    reconnecting: Rc<Semaphore>,
     pool: Uuid,
     map: RefCell<Rc<PoolMap>>,
     /// See [`PoolHandle::derived_from_map`].
@@ -63,15 +74,14 @@ impl<E: Env> PoolHandle<E> {
         pool: Name,
         capabilities: Capabilities,
     ) -> Result<Self, DsmError> {
-        let handle = new_uuid(caller.env());
-        let request = PoolConnect { pool, identity: caller.config().identity, capabilities };
-        let call = Call { opcode: Opcode::new(module::POOL, pool::CONNECT), handle, ..Call::default() };
-        let connected: PoolConnected = caller.control(&service, call, &request).await?;
+        let (handle, connected) = connect(&caller, &service, pool, capabilities).await?;
         let map = PoolMap::from_changes(&connected.map).map_err(bad_map)?;
         Ok(Self(Rc::new(Inner {
             caller,
             service,
-            handle,
+            handle: Cell::new(handle),
+            capabilities: Cell::new(Some(capabilities)),
+            reconnecting: Semaphore::new(1),
             pool: connected.uuid,
             map: RefCell::new(Rc::new(map)),
             derived: RefCell::default(),
@@ -80,7 +90,7 @@ impl<E: Env> PoolHandle<E> {
 
     /// Packs the handle, so that another process of the group can use it.
     pub fn local_to_global(&self) -> Vec<u8> {
-        [&control::encode(&(&*self.0.service, self.0.handle))[..], &self.map().encoded()].concat()
+        [&control::encode(&(&*self.0.service, self.handle()))[..], &self.map().encoded()].concat()
     }
 
     /// Rebuilds a handle that another process has packed.
@@ -88,17 +98,20 @@ impl<E: Env> PoolHandle<E> {
         let Global { service, handle, map } = control::decode(bytes)?;
         let (service, pool) = (service.into(), map.pool());
         let (map, derived) = (RefCell::new(Rc::new(map)), RefCell::default());
-        Ok(Self(Rc::new(Inner { caller, service, handle, pool, map, derived })))
+        let (handle, capabilities, reconnecting) = (Cell::new(handle), Cell::new(None), Semaphore::new(1));
+        Ok(Self(Rc::new(Inner { caller, service, handle, capabilities, reconnecting, pool, map, derived })))
     }
 
     /// Closes the handle, and the container handles opened with it.
     pub async fn disconnect(self) -> Result<(), DsmError> {
+        self.0.capabilities.take();
+        let _no_reconnection = self.0.reconnecting.acquire().await;
         self.call(module::POOL, pool::DISCONNECT, &()).await
     }
 
-    /// The handle's UUID.
+    /// The handle's UUID. It gets another one when it connects again.
     pub fn handle(&self) -> Uuid {
-        self.0.handle
+        self.0.handle.get()
     }
 
     /// The pool.
@@ -177,20 +190,20 @@ impl<E: Env> PoolHandle<E> {
     /// Replaces the access control list.
     pub async fn set_acl(&self, acl: Acl) -> Result<(), DsmError> {
         let request = self.new_request();
-        self.change(self.0.handle, (module::POOL, pool::SET_ACL), request, &SetAcl { acl, request }).await
+        self.change(self.handle(), (module::POOL, pool::SET_ACL), request, &SetAcl { acl, request }).await
     }
 
     /// The same if the list is still `before`. False: nothing was changed.
     pub async fn swap_acl(&self, before: Acl, acl: Acl) -> Result<bool, DsmError> {
         let swap = SwapAcl { before, acl, request: self.new_request() };
-        self.change(self.0.handle, (module::POOL, pool::SWAP_ACL), swap.request, &swap).await
+        self.change(self.handle(), (module::POOL, pool::SWAP_ACL), swap.request, &swap).await
     }
 
     /// Sets attributes of the pool, or removes those whose value is `None`.
     pub async fn attributes_set(&self, attributes: Vec<(String, Option<Vec<u8>>)>) -> Result<(), DsmError> {
         let request = self.new_request();
         let set = AttributesSet { attributes, request };
-        self.change(self.0.handle, (module::POOL, pool::ATTRIBUTES_SET), request, &set).await
+        self.change(self.handle(), (module::POOL, pool::ATTRIBUTES_SET), request, &set).await
     }
 
     /// The pool's attributes of these names that are there, by name; of all names if none is given.
@@ -225,20 +238,27 @@ impl<E: Env> PoolHandle<E> {
         let uuid = new_uuid(self.0.caller.env());
         let request = ContainerCreate { uuid, label, properties, acl, request: self.new_request() };
         let procedure = (module::CONTAINER, container::CREATE_LEVELLED);
-        self.change(self.0.handle, procedure, request.request, &request).await.map(|()| uuid)
+        // A repetition has the same UUID and number, so it makes no second container.
+        let create = async || self.change(self.handle(), procedure, request.request, &request).await;
+        self.reconnecting(create).await.map(|()| uuid)
     }
 
     /// Destroys a container with all it holds; refused while somebody has it open, unless forced.
     pub async fn container_destroy(&self, container: Name, force: bool) -> Result<(), DsmError> {
-        let container = match container {
-            Name::Uuid(uuid) => uuid,
+        let container = self.reconnecting(async || self.container_lookup(container.clone()).await).await?;
+        let (procedure, request) =
+            ((module::CONTAINER, container::DESTROY), ContainerDestroy { container, force });
+        self.reconnecting(async || self.change(self.handle(), procedure, 0, &request).await).await
+    }
+
+    /// The UUID of the container that has a label now. A UUID is its own answer.
+    pub async fn container_lookup(&self, container: Name) -> Result<Uuid, DsmError> {
+        match container {
+            Name::Uuid(uuid) => Ok(uuid),
             label => {
-                let request = ContainerLookup { container: label };
-                self.call(module::CONTAINER, container::LOOKUP, &request).await?
+                self.call(module::CONTAINER, container::LOOKUP, &ContainerLookup { container: label }).await
             }
-        };
-        let request = ContainerDestroy { container, force };
-        self.change(self.0.handle, (module::CONTAINER, container::DESTROY), 0, &request).await
+        }
     }
 
     /// Opens a container.
@@ -279,7 +299,8 @@ impl<E: Env> PoolHandle<E> {
         let request =
             ContainerCreate { uuid, label: Some(label), properties, acl: None, request: self.new_request() };
         let procedure = (module::CONTAINER, container::CREATE_COPY);
-        self.change(self.0.handle, procedure, request.request, &request).await.map(|()| uuid)
+        let create = async || self.change(self.handle(), procedure, request.request, &request).await;
+        self.reconnecting(create).await.map(|()| uuid)
     }
 
     /// Ranks of the engines on this node; `None` if all are.
@@ -302,7 +323,7 @@ impl<E: Env> PoolHandle<E> {
         procedure: u8,
         request: &Request,
     ) -> Result<Answer, DsmError> {
-        self.call_with(self.0.handle, module, procedure, request).await
+        self.call_with(self.handle(), module, procedure, request).await
     }
 
     /// See [`Caller::change`].
@@ -329,6 +350,19 @@ impl<E: Env> PoolHandle<E> {
         let call = Call { opcode: Opcode::new(module, procedure), handle, map_version, ..Call::default() };
         self.0.caller.control(&self.0.service, call, request).await
     }
+}
+
+/// Opens a pool handle under a new UUID.
+async fn connect<E: Env>(
+    caller: &Caller<E>,
+    service: &[Vec<Address>],
+    pool: Name,
+    capabilities: Capabilities,
+) -> Result<(Uuid, PoolConnected), DsmError> {
+    let handle = new_uuid(caller.env());
+    let request = PoolConnect { pool, identity: caller.config().identity, capabilities };
+    let call = Call { opcode: Opcode::new(module::POOL, pool::CONNECT), handle, ..Call::default() };
+    Ok((handle, caller.control(service, call, &request).await?))
 }
 
 fn bad_map(_: PoolMapError) -> DsmError {

@@ -4,6 +4,26 @@ use daos_types::Epoch;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::access::Identity;
+
+/// CONTAINER / OPEN carries this behind a [`ContainerOpen`](super::control::ContainerOpen).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenTerms {
+    /// The rules of DAOS, if they apply.
+    pub mode: Option<OpenMode>,
+    /// The handle takes the place of one that was opened after so many [evictions](Standing::evictions). After a further one it is refused.
+    pub resumes: Option<u64>,
+}
+
+/// What the service knows of a new handle, and its client does not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// The handle's user. In a user namespace, or with a key, the client's kernel names another one.
+    pub user: Identity,
+    /// How often handles of the container or of its pool have been closed on somebody's request.
+    pub evictions: u64,
+}
+
 /// CONTAINER / OPEN_WITH_MODE carries this behind a [`ContainerOpen`](super::control::ContainerOpen).
 ///
 /// The handle gets as many of the asked permissions as the user has. Reading needs one of `rta`, and writing also one of `wTAo`.

@@ -225,7 +225,7 @@ pub mod container {
     pub const SET_OWNER: u8 = 25;
     /// Make a container.
     pub const CREATE_LEVELLED: u8 = 26;
-    /// Open a handle. The container's [levels](crate::levels) follow the reply.
+    /// [`OPEN`] as clients of release 0.4.0 ask for it. The container's [levels](crate::levels) follow the reply.
     pub const OPEN_LEVELLED: u8 = 27;
     /// Give the pool the vpools of a level, unless it has them. The body is the level.
     pub const LEVEL_MAKE: u8 = 28;
@@ -249,7 +249,7 @@ pub mod container {
     pub const SWAP_ACL: u8 = 38;
     /// The space that a container takes, with its history counted now.
     pub const RECOUNT: u8 = 39;
-    /// Open it by the rules of DAOS: see [`OpenMode`](super::handles::OpenMode).
+    /// [`OPEN_LEVELLED`] by the rules of DAOS: see [`OpenMode`](super::handles::OpenMode).
     pub const OPEN_WITH_MODE: u8 = 40;
     /// Its counts and times.
     pub const INFO: u8 = 41;
@@ -263,6 +263,8 @@ pub mod container {
     pub const CREDIT: u8 = 45;
     /// Its [`Origin`](super::handles::Origin).
     pub const ORIGIN: u8 = 46;
+    /// Open a handle on [`OpenTerms`](super::handles::OpenTerms). Its levels and its [`Standing`](super::handles::Standing) follow the reply.
+    pub const OPEN: u8 = 47;
 }
 
 /// Procedures of [`module::OBJECT`].

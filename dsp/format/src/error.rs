@@ -152,6 +152,11 @@ impl FsError {
         }
     }
 
+    /// Whether it says that a path leads nowhere. No other error may be taken for that.
+    pub fn is_absence(&self) -> bool {
+        matches!(self, Self::NotFound(_) | Self::NotADirectory(_) | Self::Loop(_))
+    }
+
     /// The number that POSIX has for it.
     pub fn errno(&self) -> i32 {
         match self {

@@ -51,14 +51,17 @@ pub struct Attributes {
     pub modified: Option<u64>,
     /// What the directory does not decide.
     pub options: FileOptions,
+    /// With a umask the entry is made as on a local disk: it inherits group, default ACL and flags from its directory, and without
+    /// such an ACL it loses these permissions. With `None` it gets exactly what is stated here, as a copy does.
+    pub umask: Option<u32>,
 }
 
 impl Attributes {
-    /// These permissions, owner and group, and the time of the call.
+    /// Exactly these permissions, owner and group, and the time of the call.
     #[inline]
     pub fn new(permissions: u32, uid: u32, gid: u32) -> Self {
         let options = FileOptions::default();
-        Self { permissions, uid, gid, accessed: None, modified: None, options }
+        Self { permissions, uid, gid, accessed: None, modified: None, options, umask: None }
     }
 }
 
@@ -137,6 +140,13 @@ pub const ALL: [&[u8]; 13] = [
 /// Attributes and first block.
 pub const AKEYS: &[&[u8]] = ALL.split_at(12).0;
 
+/// Attributes and extended attributes.
+pub const WITH_XATTRS: &[&[u8]] = &{
+    let mut akeys = [akey::XATTRS; 12];
+    akeys.split_at_mut(11).0.copy_from_slice(ALL.split_at(11).0);
+    akeys
+};
+
 /// The akeys without the first block.
 #[inline]
 pub fn akeys_without_data() -> &'static [&'static [u8]] {
@@ -190,10 +200,16 @@ impl Inode {
         self.extra.device.get()
     }
 
-    /// The flags that `chattr` sets, as in `FS_IOC_GETFLAGS`. A mount enforces them, and this library does not.
+    /// The flags that `chattr` sets, as in `FS_IOC_GETFLAGS`.
     #[inline]
     pub fn file_flags(&self) -> u32 {
         self.extra.file_flags.get()
+    }
+
+    /// What programs should read and write at once: `st_blksize`.
+    #[inline]
+    pub fn block_bytes(&self) -> u32 {
+        self.options.chunk_bytes.unwrap_or(128 << 10)
     }
 
     /// Whether somebody may be writing the file. Its bytes then change without its times.

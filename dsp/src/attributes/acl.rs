@@ -2,7 +2,8 @@
 //!
 //! Three entries of an access ACL are the mode's permission bits. The mode counts, so a `chmod` needs to know nothing of ACLs.
 
-use crate::{ExtendedAttributes, Kind, NewEntry};
+use super::flags;
+use crate::{Kind, NewEntry};
 
 pub const ACCESS: &[u8] = b"system.posix_acl_access";
 pub const DEFAULT: &[u8] = b"system.posix_acl_default";
@@ -68,14 +69,22 @@ impl NewEntry {
         self.xattrs.insert(ACCESS.to_vec(), acl);
     }
 
-    /// Takes what a folder with these permissions, group and extended attributes hands on: its group, and its default ACL in place of the umask.
-    pub fn inherit(&mut self, (permissions, gid): (u32, u32), xattrs: &ExtendedAttributes, umask: u32) {
+    /// Takes what a folder with these permissions, group, flags and default ACL hands on. That ACL counts in place of the umask.
+    pub fn inherit(
+        &mut self,
+        (permissions, gid, file_flags): (u32, u32, u32),
+        default: Option<&Vec<u8>>,
+        umask: u32,
+    ) {
         const SETGID: u32 = 0o2000;
         if permissions & SETGID != 0 {
             self.attributes.gid = gid;
             self.attributes.permissions |= if self.kind == Kind::Directory { SETGID } else { 0 };
         }
-        let default = xattrs.get(DEFAULT).filter(|_| self.kind != Kind::Symlink);
+        self.file_flags |= flags::inherited(file_flags, self.kind);
+        if self.kind == Kind::Symlink {
+            return;
+        }
         let Some((acl, default)) = default.and_then(|default| Some((Acl::parse(default)?, default))) else {
             self.attributes.permissions &= !umask;
             return;

@@ -3,4 +3,5 @@
 #[doc(hidden)]
 pub mod acl;
 pub(crate) mod changes;
+pub(crate) mod flags;
 pub(crate) mod xattrs;

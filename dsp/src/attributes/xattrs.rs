@@ -11,7 +11,7 @@ use crate::{
     Changes, Directory, File, FsError,
     directory::{Place, attributes, path::check_name},
     error::shown,
-    format::{inode::akeys_without_data, layout::akey},
+    format::inode::WITH_XATTRS,
     fs::{Shared, Store},
 };
 
@@ -104,8 +104,7 @@ impl<T: Store> Shared<T> {
         place: &Place<T>,
         object: ObjectId,
     ) -> Result<ExtendedAttributes, FsError> {
-        let akeys = [akeys_without_data(), &[akey::XATTRS]].concat();
-        let found = self.read_existing(place, Some(object), self.read_epoch(), &akeys).await?;
+        let found = self.read_existing(place, Some(object), self.read_epoch(), WITH_XATTRS).await?;
         parse(&place.dkey, found.stored.xattrs())
     }
 }
@@ -138,7 +137,7 @@ impl<T: Store> Directory<T> {
     /// Extended attributes of the directory itself.
     #[boxed]
     pub async fn extended_attributes(&self) -> Result<ExtendedAttributes, FsError> {
-        self.shared.extended_attributes(&self.place, self.object()).await
+        parse(&self.place.dkey, self.own_entry(WITH_XATTRS).await?.stored.xattrs())
     }
 
     /// Sets an extended attribute of the directory itself; `None` removes it.

@@ -49,7 +49,7 @@ impl<T: Store> Directory<T> {
         if changes.size.is_some() {
             return Err(FsError::IsADirectory(shown(&place.dkey)));
         }
-        in_namespace!(shared, change_own(self, changes).await)?;
+        self.wherever(async |own| in_namespace!(shared, change_own(own, changes).await)).await?;
         self.handed_on().update(|before| changes.options.unwrap_or(before));
         Ok(())
     }

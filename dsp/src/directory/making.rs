@@ -2,14 +2,14 @@
 
 use daos_dsr::client::Record;
 use daos_types::ObjectId;
-use daos_xstream::boxed;
+use daos_xstream::{boxed, rpc::Status};
 
 use super::{Directory, Place};
 use crate::{
     Attributes, File, FsError, Inode, Kind, NewEntry, Opened,
     attributes::xattrs,
     directory::path::check_name,
-    error::shown,
+    error::{errno, shown},
     file::FILE_BYTES_MAX,
     format::{
         inode::InodeInternals,
@@ -96,6 +96,15 @@ impl<T: Store> Directory<T> {
         loop {
             match make_file(self, name, &new, (&[], 0), (Free::Unknown(taken), true)).await {
                 Err(FsError::Exists(_)) => {}
+                // A file that is there can be opened in an immutable folder, and in a full pool.
+                Err(refusal)
+                    if [errno::EPERM, errno::EDQUOT, Status::NO_SPACE.0].contains(&refusal.errno()) =>
+                {
+                    return match self.open_and_peek(name).await {
+                        Err(FsError::NotFound(_)) => Err(refusal),
+                        found => found.map(|(opened, inode)| (opened, inode, false)),
+                    };
+                }
                 made => return made.map(|(file, inode)| (Opened::File(file), inode, true)),
             }
             match self.open_and_peek(name).await {
@@ -141,6 +150,7 @@ impl<T: Store> Directory<T> {
     /// Makes an entry of any kind; there must be nothing of this name.
     #[boxed]
     pub async fn make(&self, name: &[u8], new: &NewEntry) -> Result<Inode, FsError> {
+        let new = &*self.admit_new(new).await?;
         let (xattrs, inode) = (xattrs::encode_new(&new.xattrs)?, self.new_inode(name, new).await?);
         insert(self, name, &inode, (&[], &xattrs), (Free::Unknown(Taken::Checked), None)).await?;
         Ok(inode)
@@ -173,6 +183,7 @@ async fn make_file<T: Store>(
     if length > shared.first_block() || length > size || size > FILE_BYTES_MAX {
         return Err(FsError::TooLarge(shown(name)));
     }
+    let new = &*directory.admit_new(new).await?;
     let (xattrs, mut inode) = (xattrs::encode_new(&new.xattrs)?, directory.new_inode(name, new).await?);
     // The writes that follow need no change of the entry for their mark.
     inode.size = size;
@@ -205,10 +216,15 @@ pub(crate) async fn new_inode_with<T: Store>(
         // Its object ID says class and threshold.
         options = FileOptions { chunk_bytes: options.chunk_bytes, ..FileOptions::default() };
     }
-    let mut inode = Inode::new(new.kind, Attributes { options, ..new.attributes }, object, shared.now());
+    // An entry that has inherited from its folder has no umask left.
+    let umask = new.attributes.umask.filter(|_| new.kind != Kind::Symlink).unwrap_or(0);
+    let attributes =
+        Attributes { options, permissions: new.attributes.permissions & !umask, ..new.attributes };
+    let mut inode = Inode::new(new.kind, attributes, object, shared.now());
     (inode.size, inode.link) = (link.as_ref().map_or(0, |link| link.len() as u64), link);
     inode.set_device(new.device);
     inode.set_file_flags(new.file_flags);
+    shared.protection.note_set(object, new.file_flags);
     inode.set_counted(new.counted);
     inode.set_times(new.accessed, new.modified)?;
     Ok(inode)

@@ -8,7 +8,7 @@ use daos_xstream::{boxed, join_all};
 
 use crate::{
     ExtendedAttributes, File, FileType, FsError, Inode,
-    attributes::xattrs,
+    attributes::{flags::Access, xattrs},
     directory::path::check_name,
     error::shown,
     file::WHOLE_FILE_BYTES_MAX,
@@ -29,8 +29,10 @@ pub(crate) mod opened;
 mod parents;
 pub(crate) mod path;
 mod removal;
+pub(crate) mod rules;
 pub(crate) mod stat;
 pub(crate) mod visited;
+mod whereabouts;
 
 /// Where attributes are stored: a dkey of a document.
 pub(crate) struct Place<T> {
@@ -74,6 +76,7 @@ pub struct Directory<T> {
     moves: u64,
     /// See [`handed_on`](Self::handed_on).
     options: Cell<FileOptions>,
+    rules: rules::KnownRules,
 }
 
 impl<T> Clone for Directory<T> {
@@ -84,6 +87,7 @@ impl<T> Clone for Directory<T> {
             place: self.place.clone(),
             moves: self.moves,
             options: self.options.clone(),
+            rules: self.rules.clone(),
         }
     }
 }
@@ -92,13 +96,18 @@ impl<T: Store> Directory<T> {
     pub(crate) fn new(shared: &Rc<Shared<T>>, object: ObjectId, place: Place<T>) -> Result<Self, FsError> {
         let document = Rc::new(Document::open(&shared.targets, object)?);
         let (shared, moves) = (shared.clone(), shared.transactional.moves());
-        Ok(Self { shared, document, place, moves, options: Cell::default() })
+        let is_root = Rc::ptr_eq(&place.document, &shared.superblock_document);
+        let rules = if is_root { shared.root_rules.clone() } else { Rc::default() };
+        Ok(Self { shared, document, place, moves, options: Cell::default(), rules })
     }
 
     /// What it hands on to what is made in it, as far as this handle knows. No lookup leads to the root, so its handles know that together.
     pub(crate) fn handed_on(&self) -> &Cell<FileOptions> {
-        let is_root = Rc::ptr_eq(&self.place.document, &self.shared.superblock_document);
-        if is_root { &self.shared.root_options } else { &self.options }
+        if self.is_root() { &self.shared.root_options } else { &self.options }
+    }
+
+    fn is_root(&self) -> bool {
+        Rc::ptr_eq(&self.place.document, &self.shared.superblock_document)
     }
 
     /// The document that holds the entries.
@@ -128,6 +137,7 @@ impl<T: Store> Directory<T> {
         let place = Place { document: self.document.clone(), dkey: name.to_vec() };
         let child = Self::new(&self.shared, inode.object, place)?;
         child.options.set(inode.options);
+        child.note_rules(inode, None);
         Ok(child)
     }
 
@@ -161,11 +171,10 @@ impl<T: Store> Directory<T> {
         self.inode(epoch, name).await?.ok_or_else(|| FsError::NotFound(shown(name)))
     }
 
-    /// Attributes of the directory itself.
+    /// Attributes of the directory itself, wherever others have moved it.
     #[boxed]
     pub async fn own_inode(&self) -> Result<Inode, FsError> {
-        let (object, akeys) = (Some(self.object()), akeys_without_data());
-        let inode = self.shared.read_existing(&self.place, object, self.read_epoch(), akeys).await?.inode;
+        let inode = self.own_entry(akeys_without_data()).await?.inode;
         self.handed_on().set(inode.options);
         stat::with_own_times(self, inode).await
     }
@@ -190,6 +199,12 @@ impl<T: Store> Directory<T> {
     pub async fn open_directory(&self, name: &[u8]) -> Result<Self, FsError> {
         check_name(name)?;
         self.child(name, &self.existing(self.read_epoch(), name).await?)
+    }
+
+    /// Opens the directory that a path leads to from this one, as `openat` does. Links are followed.
+    #[boxed]
+    pub async fn open_path(&self, path: &[u8]) -> Result<Self, FsError> {
+        path::walk_to_directory(self.clone(), path).await
     }
 
     /// Opens a file in this directory.
@@ -251,6 +266,7 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn unlink(&self, name: &[u8]) -> Result<(), FsError> {
         check_name(name)?;
+        self.admit(Access::Change).await?;
         in_namespace!(self.shared, unlink(self, name, None).await).map(drop)
     }
 
@@ -258,6 +274,7 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn unlink_of(&self, name: &[u8], object: ObjectId) -> Result<bool, FsError> {
         check_name(name)?;
+        self.admit(Access::Change).await?;
         in_namespace!(self.shared, unlink(self, name, Some(object)).await)
     }
 
@@ -265,6 +282,7 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn rmdir(&self, name: &[u8]) -> Result<(), FsError> {
         check_name(name)?;
+        self.admit(Access::Change).await?;
         in_namespace!(self.shared, rmdir(self, name).await)
     }
 

@@ -5,6 +5,7 @@ use daos_xstream::boxed;
 use crate::{
     Attributes, Directory, Fs, FsError,
     directory::path::{check_name, check_path},
+    error::shown,
     fs::Store,
 };
 
@@ -13,7 +14,16 @@ impl<T: Store> Fs<T> {
     ///
     /// Returns whether this call has made the last directory. A path or name that is too long is refused before anything is made.
     pub async fn mkdir_all(&self, path: impl AsRef<[u8]>, attributes: Attributes) -> Result<bool, FsError> {
-        let path = path.as_ref();
+        self.mkdir_all_with(path.as_ref(), attributes, attributes).await
+    }
+
+    /// The same, with other attributes for the parents than for the last directory.
+    pub async fn mkdir_all_with(
+        &self,
+        path: &[u8],
+        parents: Attributes,
+        last: Attributes,
+    ) -> Result<bool, FsError> {
         check_path(path)?;
         let names = || path.split(|byte| *byte == b'/');
         names().filter(|name| !matches!(*name, b"" | b"." | b"..")).try_for_each(check_name)?;
@@ -28,6 +38,8 @@ impl<T: Store> Fs<T> {
                 continue;
             }
             is_made = false;
+            let is_last = path[end..].iter().all(|byte| *byte == b'/');
+            let attributes = if is_last { last } else { parents };
             match name {
                 b".." if way.len() > 1 => drop(way.pop()),
                 b".." => way = vec![self.open_directory(&path[..end]).await?],
@@ -39,7 +51,14 @@ impl<T: Store> Fs<T> {
                         }
                         // A link has this name, or another client was faster. A walk from the root decides.
                         Err(FsError::NotADirectory(_) | FsError::Exists(_)) => {
-                            way = vec![self.open_directory(&path[..end]).await?];
+                            way = match self.open_directory(&path[..end]).await {
+                                // It leads to no directory.
+                                Err(error @ FsError::NotADirectory(_)) if !is_last => return Err(error),
+                                Err(error) if error.is_absence() => {
+                                    return Err(FsError::Exists(shown(name)));
+                                }
+                                opened => vec![opened?],
+                            };
                         }
                         Err(error) => return Err(error),
                     }

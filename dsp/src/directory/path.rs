@@ -5,8 +5,12 @@ use std::collections::VecDeque;
 use daos_xstream::{Time, boxed};
 
 use crate::{
-    Directory, File, FileType, FsError, Inode, NAME_BYTES_MAX, PATH_BYTES_MAX, directory::stat, error::shown,
-    fs::Store, timed::opening,
+    Directory, File, FileType, Fs, FsError, Inode, NAME_BYTES_MAX, PATH_BYTES_MAX,
+    directory::stat,
+    error::shown,
+    format::inode::{WITH_XATTRS, akeys_without_data},
+    fs::Store,
+    timed::opening,
 };
 
 /// Most symbolic links that are followed on the way to one file.
@@ -21,6 +25,8 @@ pub(crate) enum Last {
     Keep,
     /// Never follow it: the call is about the entry.
     Entry,
+    /// Do not look it up: the call finds out by itself what has the name.
+    Name,
 }
 
 /// Where a path leads.
@@ -68,13 +74,23 @@ fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = Vec<u8>> + '_ {
     path.split(|byte| *byte == b'/').filter(|part| !part.is_empty()).map(<[u8]>::to_vec)
 }
 
-/// Follows `path` from the root, and links on the way; a link at the end as `at_end` says.
+/// What the caller of a walk does next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Look,
+    /// The last lookup may open the file.
+    Open,
+    /// It may make entries in the directory that is found.
+    Enter,
+}
+
+/// Follows `path` from a directory, and links on the way; a link at the end as `at_end` says.
 pub(crate) async fn walk<T: Store>(
     root: Directory<T>,
     path: &[u8],
     at_end: Last,
 ) -> Result<Walked<T>, FsError> {
-    walk_and(root, path, (at_end, false)).await
+    walk_and(root, path, (at_end, Purpose::Look)).await
 }
 
 /// The same for a caller that opens what it finds. The last lookup may do that.
@@ -83,40 +99,64 @@ pub(crate) async fn walk_to_open<T: Store>(
     path: &[u8],
     at_end: Last,
 ) -> Result<Walked<T>, FsError> {
-    walk_and(root, path, (at_end, true)).await
+    walk_and(root, path, (at_end, Purpose::Open)).await
+}
+
+/// Opens the directory that a path leads to.
+pub(crate) async fn walk_to_directory<T: Store>(
+    start: Directory<T>,
+    path: &[u8],
+) -> Result<Directory<T>, FsError> {
+    walk_and(start, path, (Last::Follow, Purpose::Enter)).await?.directory()
 }
 
 #[boxed]
 async fn walk_and<T: Store>(
-    root: Directory<T>,
+    start: Directory<T>,
     path: &[u8],
-    (at_end, opens): (Last, bool),
+    (at_end, purpose): (Last, Purpose),
 ) -> Result<Walked<T>, FsError> {
     check_path(path)?;
     let mut slash = path.ends_with(b"/");
     let mut pending: VecDeque<Vec<u8>> = components(path).collect();
-    let mut way = vec![root];
+    let mut way = vec![start];
+    if path.starts_with(b"/") {
+        back_to_root(&mut way);
+    }
     let mut links = 0;
     while let Some(name) = pending.pop_front() {
         let parent = way.last().expect("the root stays");
         match name.as_slice() {
             b"." => continue,
             b".." => {
-                way.truncate((way.len() - 1).max(1));
+                match way.len() {
+                    1 if !parent.is_root() => way[0] = parent.parent().await?,
+                    length => way.truncate((length - 1).max(1)),
+                }
                 continue;
             }
             _ => {}
         }
         let last = pending.is_empty();
-        if last && at_end == Last::Entry && name.len() > NAME_BYTES_MAX {
-            // The call will refuse the name, once everything else about its paths is known to be right.
+        if last && (at_end == Last::Name || at_end == Last::Entry && name.len() > NAME_BYTES_MAX) {
+            // The call will refuse a long name, once everything else about its paths is known to be right.
             return Ok(finish(way, Some(name), None, slash));
         }
         check_name(&name)?;
         let follow = !last || at_end == Last::Follow || at_end == Last::Keep && slash;
-        let (found, file) = match opens && last && !slash {
-            true => opening::look_to_open(parent, &name).await?.unzip(),
-            false => (parent.inode(parent.read_epoch(), &name).await?, None),
+        // The directory in which an entry may be made comes with its default ACL.
+        let is_entered = match purpose {
+            Purpose::Enter => last,
+            _ => pending.len() == 1 && matches!(at_end, Last::Entry | Last::Name),
+        };
+        let (found, file, stored) = if purpose == Purpose::Open && last && !slash {
+            let (found, file) = opening::look_to_open(parent, &name).await?.unzip();
+            (found, file, None)
+        } else {
+            let akeys = if is_entered { WITH_XATTRS } else { akeys_without_data() };
+            let read = parent.shared.read(&parent.place_of(&name), parent.read_epoch(), akeys).await?;
+            let (found, stored) = read.map(|read| (read.inode, read.stored)).unzip();
+            (found, None, stored.filter(|_| is_entered))
         };
         match &found {
             Some(inode) if inode.file_type == FileType::Symlink && follow => {
@@ -126,13 +166,14 @@ async fn walk_and<T: Store>(
                 }
                 let target = inode.link.as_deref().unwrap_or_default();
                 if target.starts_with(b"/") {
-                    way.truncate(1);
+                    back_to_root(&mut way);
                 }
                 slash |= last && target.ends_with(b"/");
                 components(target).rev().for_each(|part| pending.push_front(part));
             }
-            Some(inode) if inode.file_type == FileType::Directory && !last => {
+            Some(inode) if inode.file_type == FileType::Directory && (!last || purpose == Purpose::Enter) => {
                 let next = parent.child(&name, inode)?;
+                stored.inspect(|stored| next.note_rules(inode, Some(stored)));
                 way.push(next);
             }
             Some(inode) if inode.file_type != FileType::Directory && follow && (!last || slash) => {
@@ -143,6 +184,13 @@ async fn walk_and<T: Store>(
         }
     }
     Ok(finish(way, None, None, slash))
+}
+
+fn back_to_root<T: Store>(way: &mut Vec<Directory<T>>) {
+    way.truncate(1);
+    if !way[0].is_root() {
+        way[0] = Fs(way[0].shared.clone()).root();
+    }
 }
 
 fn finish<T: Store>(

@@ -8,6 +8,7 @@ use daos_xstream::{boxed, rpc::Status};
 
 use crate::{
     APPEND_BYTES_MAX, Attributes, File, Fs, FsError, Kind, NewEntry,
+    attributes::{flags::Access, xattrs},
     directory::{
         making::beside,
         path::{Last, check_name, walk},
@@ -40,7 +41,7 @@ impl<T: Store> File<T> {
     /// Replaces all its bytes with the beginning of `data`, in one step. Returns how many bytes that is.
     #[boxed]
     pub async fn refill(&self, data: &[u8]) -> Result<usize, FsError> {
-        self.0.check_writable()?;
+        self.0.begin_change(Access::Change).await?;
         in_namespace!(self.0.shared, refill(self, data).await)
     }
 }
@@ -60,14 +61,14 @@ async fn try_refill<T: Store>(
     let (entry, end) = (file.entry().await?, (head.len() + tail.len()) as u64);
     let (inode, now) = (&entry.inode, file.now());
     file.forget_size();
-    let mut steps = file.array().steps_to_write(file.first_block(), tail).await?;
+    let array = file.array();
+    let mut steps = array.steps_to_write(file.first_block(), tail).await?;
     if head.len() < entry.stored.first().len() {
         steps.insert(0, entry.at.step_to_clear(&[akey::DATA])?);
     }
     if entry.has_array(&file.shared) && (inode.is_being_written() || inode.size > end) {
         let beyond = end.max(file.first_block())..ARRAY_BYTES_MAX;
-        let Some(cut) = cuts::steps_to_cut(&file.shared, file.array(), &entry, beyond, attempts).await?
-        else {
+        let Some(cut) = cuts::steps_to_cut(&file.shared, &array, &entry, beyond, attempts).await? else {
             return Ok(false);
         };
         steps.extend(cut);
@@ -88,10 +89,12 @@ pub(crate) async fn create_filled<T: Store>(
     let (parent, name) = walk(fs.root(), path, Last::Entry).await?.absent()?;
     check_name(&name)?;
     let (head, tail) = first_step(shared, data);
-    let mut inode = parent.new_inode(&name, &NewEntry::new(Kind::File, attributes)).await?;
+    let new = NewEntry::new(Kind::File, attributes);
+    let new = &*parent.admit_new(&new).await?;
+    let (xattrs, mut inode) = (xattrs::encode_new(&new.xattrs)?, parent.new_inode(&name, new).await?);
     inode.size = (head.len() + tail.len()) as u64;
     let in_use = shared.uses.use_of(inode.object);
-    let first = (&beside(&inode, head, &[])[..], tail);
+    let first = (&beside(&inode, head, &xattrs)[..], tail);
     let at = names::insert(&parent, &name, &inode, first, (Some(&in_use), Touch::at(inode.changed))).await?;
     Ok((File::made_with(shared, at, (&inode, first.0), Some(in_use))?, inode.size as usize))
 }

@@ -8,6 +8,7 @@ use daos_xstream::boxed;
 
 use crate::{
     File, FsError,
+    attributes::flags::Access,
     file::{FILE_BYTES_MAX, OpenFile},
     format::{inode::AKEYS, layout::akey},
     fs::Store,
@@ -81,7 +82,7 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn punch(&self, range: Range<u64>, size_min: u64) -> Result<(), FsError> {
         let file = &self.0;
-        file.check_writable()?;
+        file.begin_change(Access::Change).await?;
         if size_min > FILE_BYTES_MAX {
             return Err(FsError::TooLarge("a file".to_owned()));
         }
@@ -93,7 +94,7 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn punch_end(&self, range: Range<u64>) -> Result<(), FsError> {
         let file = &self.0;
-        file.check_writable()?;
+        file.begin_change(Access::Change).await?;
         in_namespace!(file.shared, punch_end(self, range).await)
     }
 }
@@ -123,7 +124,7 @@ impl<T: Store> OpenFile<T> {
         range: Range<u64>,
         size_after: impl Fn(u64) -> u64,
     ) -> Result<(), FsError> {
-        let (beyond, mut shards_done) = (self.in_array(&range), 0);
+        let (array, beyond, mut shards_done) = (self.array(), self.in_array(&range), 0);
         loop {
             let found = self.entry().await?;
             let entry = &found;
@@ -131,7 +132,7 @@ impl<T: Store> OpenFile<T> {
             // Without its last bytes the array would not tell any more how long the file is.
             let reached = if has_array { self.array().size(Epoch::MAX).await? } else { 0 };
             let (punches, next) = match has_array && !beyond.is_empty() {
-                true => self.array().steps_to_punch_some(beyond.clone(), shards_done).await?,
+                true => array.steps_to_punch_some(beyond.clone(), shards_done).await?,
                 false => (Vec::new(), None),
             };
             let size_now = entry.inode.size.max(reached);

@@ -12,6 +12,7 @@ use daos_xstream::{IoBuffer, Time, boxed, sync::Semaphore};
 
 use crate::{
     Changes, Directory, FileType, FsError, Inode, Kind, SetAttributes,
+    attributes::flags::Access,
     directory::{Place, attributes, entry::Read, stat},
     error::shown,
     format::{inode::akeys_without_data, layout::FileOptions},
@@ -27,6 +28,7 @@ pub(crate) mod contents;
 mod file_bytes;
 pub(crate) mod gaps;
 pub(crate) mod image;
+mod lapses;
 mod reading;
 pub(crate) mod state;
 pub(crate) mod stored_bytes;
@@ -54,7 +56,11 @@ impl<T> Clone for File<T> {
 pub(crate) struct OpenFile<T> {
     pub(crate) shared: Rc<Shared<T>>,
     object: ObjectId,
-    pub(crate) array: Rc<Array<T>>,
+    /// Its changes fail unless the container handle still has the number in `handle`.
+    array: RefCell<Rc<Array<T>>>,
+    handle: Cell<u128>,
+    /// The flags of `chattr` at its last open.
+    pub(crate) file_flags: Cell<u32>,
     pub(crate) tracker: Tracker<T>,
     /// What its maker chose.
     pub(crate) options: FileOptions,
@@ -119,7 +125,7 @@ impl<T: Store> File<T> {
     pub(crate) fn reopen(parent: &Directory<T>, name: &[u8], inode: &Inode) -> Result<Self, FsError> {
         let file = Self::open(parent, name, inode)?;
         if Rc::strong_count(&file.0) > 1 {
-            file.0.tracker.reopen_at(parent.place_of_inode(name, inode));
+            file.0.tracker.reopen_at(parent.place_of_inode(name, inode), file.0.has_lapsed());
         }
         Ok(file)
     }
@@ -141,9 +147,11 @@ impl<T: Store> File<T> {
         if let Some(open) =
             open.filter(|open| open.object == inode.object && open.is_of_version(changed, is_marked))
         {
+            open.file_flags.set(inode.file_flags());
             return Ok(Self(open));
         }
         let open = OpenFile::new(shared, inode.object, Some(place), inode.options, inode.changed)?;
+        open.file_flags.set(inode.file_flags());
         let version = shared.version_of(changed, is_marked);
         let open = Rc::new(OpenFile { is_regular: inode.kind() == Kind::File, version, ..open });
         table.borrow_mut().insert(key, Rc::downgrade(&open));
@@ -271,20 +279,26 @@ impl<T: Store> File<T> {
         self.write(offset, IoBuffer::copy_of(data)).await.1
     }
 
-    /// Writes from front to back. Returns how many bytes were written, also with an error.
-    async fn write_prefix(&self, offset: u64, data: IoBuffer) -> (IoBuffer, usize, Result<(), FsError>) {
+    /// Writes from front to back. Returns how many bytes were written, also with an error. After a lapse it begins again.
+    async fn write_prefix(&self, offset: u64, mut data: IoBuffer) -> (IoBuffer, usize, Result<(), FsError>) {
         let file = &self.0;
-        let place = match file.tracker.place().and_then(|place| file.check_writable().map(|()| place)) {
-            Ok(place) => place,
-            Err(error) => return (data, 0, Err(error)),
-        };
-        if data.is_empty() {
-            return (data, 0, Ok(()));
+        loop {
+            let place = match file.begin_change(Access::Change).await.and_then(|()| file.tracker.place()) {
+                Ok(place) => place,
+                Err(error) => return (data, 0, Err(error)),
+            };
+            if data.is_empty() {
+                return (data, 0, Ok(()));
+            }
+            if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
+                return (data, 0, Err(FsError::TooLarge(shown(&place.dkey))));
+            }
+            let handle = file.handle.get();
+            match in_namespace!(file.shared, write(file, offset, data).await) {
+                (again, _, Err(error)) if file.is_lapse(&error, handle) => data = again,
+                written => return written,
+            }
         }
-        if offset.checked_add(data.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
-            return (data, 0, Err(FsError::TooLarge(shown(&place.dkey))));
-        }
-        in_namespace!(file.shared, write(file, offset, data).await)
     }
 
     /// Writes the buffer's bytes in use where the file ends, gives the buffer back, and tells where they are. No two appends write
@@ -293,6 +307,9 @@ impl<T: Store> File<T> {
     #[boxed]
     pub async fn append(&self, data: IoBuffer) -> (IoBuffer, Result<Range<u64>, FsError>) {
         let _one = self.0.appending.acquire().await;
+        if let Err(error) = self.0.begin_change(Access::Add).await {
+            return (data, Err(error));
+        }
         in_namespace!(self.0.shared, append(self, data).await)
     }
 
@@ -301,7 +318,7 @@ impl<T: Store> File<T> {
     pub async fn write_chunk(&self, offset: u64, data: IoBuffer) -> (IoBuffer, Result<(), FsError>) {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
         let file = &self.0;
-        let begun = match file.check_writable() {
+        let begun = match file.begin_change(Access::Change).await {
             Ok(()) => in_namespace!(file.shared, begin_chunk(file).await),
             Err(error) => Err(error),
         };
@@ -309,7 +326,7 @@ impl<T: Store> File<T> {
             Ok(begun) => begun,
             Err(error) => return (data, Err(error)),
         };
-        let (data, result) = file.array.write(ticket.epoch(), offset, data).await;
+        let (data, result) = file.array().write(ticket.epoch(), offset, data).await;
         if result.is_ok() {
             write.end(Event::Wrote(if data.is_empty() { 0 } else { offset + data.len() as u64 }));
         }
@@ -343,8 +360,8 @@ impl<T> OpenFile<T> {
         self.object
     }
 
-    pub(crate) fn array(&self) -> &Array<T> {
-        &self.array
+    pub(crate) fn array(&self) -> Rc<Array<T>> {
+        self.array.borrow().clone()
     }
 
     pub(crate) fn targets(&self) -> &T {
@@ -395,7 +412,9 @@ impl<T: Store> OpenFile<T> {
         Ok(Self {
             shared: shared.clone(),
             object,
-            array: Rc::new(Array::open(&shared.targets, object)?),
+            array: RefCell::new(Rc::new(Array::open(&shared.targets.pinned(), object)?)),
+            handle: Cell::new(shared.targets.handle_number()),
+            file_flags: Cell::new(0),
             tracker: Tracker::new(shared.uses.clone(), object, place),
             options,
             state: Writing::default(),
@@ -419,6 +438,22 @@ impl<T: Store> OpenFile<T> {
 
     pub(crate) fn check_writable(&self) -> Result<(), FsError> {
         self.shared.check_writable()?;
+        self.check_regular()
+    }
+
+    /// Refuses what the mount, the kind of file or its flags forbid.
+    pub(crate) fn check_access(&self, access: Access) -> Result<(), FsError> {
+        self.check_writable()?;
+        self.shared.protection.check((self.object, self.file_flags.get()), access, b"")
+    }
+
+    /// The first step of each change of its bytes.
+    pub(crate) async fn begin_change(&self, access: Access) -> Result<(), FsError> {
+        self.check_access(access)?;
+        if self.has_lapsed() { self.resume().await } else { Ok(()) }
+    }
+
+    pub(crate) fn check_regular(&self) -> Result<(), FsError> {
         self.is_regular
             .then_some(())
             .ok_or_else(|| FsError::Invalid("a pipe, socket or device has no bytes".to_owned()))
@@ -471,6 +506,6 @@ impl<T: Store> OpenFile<T> {
         self.note_mark(true);
         let again = async || Ok(self.content_now(Epoch::MAX, akeys_without_data()).await?.stored_size());
         // The content may be that of a promise, and so of any age.
-        Ok(self.shared.size_of_marked(&self.array, (content.stored_size(), Time(0)), again).await?.size)
+        Ok(self.shared.size_of_marked(&self.array(), (content.stored_size(), Time(0)), again).await?.size)
     }
 }

@@ -53,6 +53,11 @@ impl<T: Store> File<T> {
         if let Some(within) = self.0.read_from_memory(offset, &mut room) {
             return (room, Ok(within));
         }
+        if self.0.has_lapsed()
+            && let Err(error) = self.0.resume().await
+        {
+            return (room, Err(error));
+        }
         let when = if self.0.version.is_some() { EntryRead::After } else { EntryRead::Beside };
         let (room, seen) = self.0.look(offset, room, when).await;
         match seen {
@@ -76,17 +81,22 @@ impl<T: Store> File<T> {
         debug_assert!(offset >= self.0.shared.first_block(), "the first block is not in the array");
         let (file, epoch) = (&self.0, self.0.shared.read_epoch());
         if !file.shared.tells_uses() {
-            let (room, result) = file.array.read(epoch, offset, room).await;
+            let (room, result) = file.array().read(epoch, offset, room).await;
             return (room, result.map(drop).map_err(FsError::from));
+        }
+        if file.has_lapsed()
+            && let Err(error) = file.resume().await
+        {
+            return (room, Err(error));
         }
         let before = file.changed.get();
         let is_new = async || match file.content_now(epoch, akeys_without_data()).await {
             Err(error) if file.tracker.was_left_behind(&error) && file.version.is_none() => Ok(false),
             content => file.same_version(content).map(|content| file.note_change(before, &content)),
         };
-        let (room, read) = match both(file.array.read(epoch, offset, room), is_new()).await {
+        let (room, read) = match both(file.array().read(epoch, offset, room), is_new()).await {
             ((room, _), Err(error)) => return (room, Err(error)),
-            ((room, _), Ok(true)) => file.array.read(epoch, offset, room).await,
+            ((room, _), Ok(true)) => file.array().read(epoch, offset, room).await,
             (read, Ok(false)) => read,
         };
         let checked = match read {
@@ -128,10 +138,10 @@ impl<T: Store> OpenFile<T> {
     ) -> (IoBuffer, Result<Option<ReadOutcome>, DsrError>) {
         let epoch = self.shared.read_epoch();
         if head == 0 {
-            let (room, read) = self.array.read(epoch, offset, room).await;
+            let (room, read) = self.array().read(epoch, offset, room).await;
             (room, read.map(Some))
         } else if head < room.len() {
-            let (tail, read) = self.array.read(epoch, self.first_block(), room.split_off(head)).await;
+            let (tail, read) = self.array().read(epoch, self.first_block(), room.split_off(head)).await;
             (IoBuffer::rejoined(vec![room, tail]), read.map(Some))
         } else {
             (room, Ok(None))

@@ -6,8 +6,8 @@ use daos_dsr::{class::CELL_BYTES, client::Array};
 use daos_xstream::{boxed, join_all};
 
 use crate::{
-    File, FsError, Inode, Kind,
-    format::inode::InodeInternals,
+    Directory, File, FsError, Inode, Kind,
+    format::inode::{AKEYS, InodeInternals},
     fs::{Shared, Store},
 };
 
@@ -107,14 +107,40 @@ impl<T: Store> Shared<T> {
     }
 }
 
+impl<T: Store> Directory<T> {
+    /// What [`File::stored_bytes`] says of the entry `name` with these attributes. A small file needs no request.
+    pub async fn stored_bytes_of(&self, name: &[u8], inode: &Inode) -> Result<u64, FsError> {
+        match self.shared.known_stored_bytes(inode) {
+            Some(known) => Ok(known),
+            None => self.measure_entry(name, inode).await,
+        }
+    }
+
+    #[boxed]
+    async fn measure_entry(&self, name: &[u8], inode: &Inode) -> Result<u64, FsError> {
+        let found = self.shared.read(&self.place_of(name), self.read_epoch(), AKEYS).await?;
+        let has_first = found.is_none_or(|found| !found.stored.first().is_empty());
+        Ok(self.shared.stored_bytes(inode, has_first).await?.bytes)
+    }
+}
+
 impl<T: Store> File<T> {
+    /// The same as [`stored_bytes`](Self::stored_bytes), with attributes that were just read.
+    #[boxed]
+    pub async fn stored_bytes_of(&self, inode: &Inode) -> Result<u64, FsError> {
+        let file = &self.0;
+        if let Some(known) = file.shared.known_stored_bytes(inode) {
+            return Ok(known);
+        }
+        let content = file.content_now(file.shared.read_epoch(), AKEYS).await?;
+        Ok(file.shared.stored_bytes(inode, !content.first.is_empty()).await?.bytes)
+    }
+
     /// The bytes that the file takes without its holes, rounded up to 4 KiB. A file whose holes eight probes miss counts as dense, and a
     /// sparse file beyond 1 GiB is estimated from a sample. So is a file of very many small writes.
     #[boxed]
     pub async fn stored_bytes(&self) -> Result<u64, FsError> {
-        let (inode, file) = (self.stat().await?, &self.0);
-        let content = file.content_now(file.shared.read_epoch(), crate::format::inode::AKEYS).await?;
-        Ok(file.shared.stored_bytes(&inode, !content.first.is_empty()).await?.bytes)
+        self.stored_bytes_of(&self.stat().await?).await
     }
 }
 

@@ -51,7 +51,7 @@ impl<T: Store> OpenFile<T> {
             Event::WriteInDoubt
         });
         let (data, written, result) =
-            self.array.write_ordered(epoch, offset, data, daos_dsr::client::CellOrder::Visible).await;
+            self.array().write_ordered(epoch, offset, data, daos_dsr::client::CellOrder::Visible).await;
         if result.is_ok() {
             write.end(Event::Wrote(if written > 0 { offset + written as u64 } else { 0 }));
         }

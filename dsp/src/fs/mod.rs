@@ -13,19 +13,21 @@ use daos_types::{Epoch, ObjectClass, ObjectId};
 use daos_xstream::boxed;
 
 use crate::{
-    Attributes, Directory, Entry, File, FileType, FsError, Inode, Kind, NewEntry, RenameMode, SetAttributes,
-    Superblock,
+    Attributes, Changes, Directory, Entry, File, FileType, FsError, Inode, Kind, NewEntry, RenameMode,
+    SetAttributes, Superblock,
+    attributes::flags::Protection,
     directory::{
         Place,
         entry::fetch_entry,
         opened,
-        path::{Last, Walked, walk, walk_to_open},
+        path::{Last, Walked, walk, walk_to_directory, walk_to_open},
+        rules::KnownRules,
     },
     error::shown,
     file::OpenFile,
     format::{
         folder::{NEW_FOLDER, OWN_DKEY},
-        inode::akeys_without_data,
+        inode::WITH_XATTRS,
         layout::{self, FileOptions},
         stored::Form,
         superblock::{DYNAMIC, FormatOptions, NEXT_NUMBER, PARAMETERS},
@@ -33,11 +35,12 @@ use crate::{
     fs::weak_map::WeakMap,
     ids::{FIRST_NUMBER, IdAllocator},
     namespace::in_namespace,
-    timed::{rename, rename::Manner, spread::KnownParts, uses::Uses},
+    timed::{file_locks::OwnLocks, rename, rename::Manner, spread::KnownParts, uses::Uses},
     transactional,
 };
 
 mod file_class;
+pub(crate) mod opening;
 pub(crate) mod weak_map;
 
 /// What a file system needs of the layers below: objects, and epochs of the container handle.
@@ -78,6 +81,11 @@ pub(crate) struct Shared<T> {
     given_up: u64,
     /// What the root hands on, as far as this mount knows.
     pub(crate) root_options: Cell<FileOptions>,
+    pub(crate) root_rules: KnownRules,
+    /// How often this mount has changed what a folder decides about its entries.
+    pub(crate) folder_changes: Cell<u64>,
+    pub(crate) protection: Protection,
+    pub(crate) own_locks: OwnLocks,
     pub(crate) ids: IdAllocator<T>,
     /// Stays empty in a timed container.
     pub(crate) transactional: transactional::State<T>,
@@ -282,11 +290,15 @@ impl<T: Store> Fs<T> {
         let next = next.and_then(|bytes| bytes.try_into().ok().map(u64::from_le_bytes));
         let next =
             next.ok_or_else(|| FsError::NotMountable("the allocator's counter is not there".to_owned()))?;
-        let root =
-            fetch_entry(superblock.options.form(), &document, epoch, layout::ROOT_DKEY, akeys_without_data())
-                .await?;
-        Ok(Self(Rc::new(Shared {
-            root_options: Cell::new(Inode::decode(&root)?.map(|root| root.options).unwrap_or_default()),
+        let stored =
+            fetch_entry(superblock.options.form(), &document, epoch, layout::ROOT_DKEY, WITH_XATTRS).await?;
+        let root = Inode::decode(&stored)?;
+        let fs = Self(Rc::new(Shared {
+            root_options: Cell::new(root.as_ref().map(|root| root.options).unwrap_or_default()),
+            root_rules: KnownRules::default(),
+            folder_changes: Cell::new(0),
+            protection: Protection::default(),
+            own_locks: OwnLocks::default(),
             targets: targets.clone(),
             ids: IdAllocator::new(document.clone(), options.random, next),
             superblock_document: document,
@@ -301,7 +313,9 @@ impl<T: Store> Fs<T> {
             given_up,
             transactional: transactional::State::default(),
             open_objects: RefCell::default(),
-        })))
+        }));
+        root.inspect(|root| fs.root().note_rules(root, Some(&stored)));
+        Ok(fs)
     }
 
     /// What the file system is like.
@@ -312,6 +326,11 @@ impl<T: Store> Fs<T> {
     /// Whether the container is timed: others see each change at once.
     pub fn is_timed(&self) -> bool {
         self.0.is_timed()
+    }
+
+    /// The user and the group of the container handle, as the engines know them.
+    pub fn user(&self) -> (u32, u32) {
+        self.0.targets.user()
     }
 
     /// Whether a directory's times change with its entries.
@@ -366,7 +385,7 @@ impl<T: Store> Fs<T> {
 
     /// Opens a directory.
     pub async fn open_directory(&self, path: impl AsRef<[u8]>) -> Result<Directory<T>, FsError> {
-        self.walk(path.as_ref(), Last::Follow).await?.directory()
+        walk_to_directory(self.root(), path.as_ref()).await
     }
 
     /// Opens a file.
@@ -432,7 +451,8 @@ impl<T: Store> Fs<T> {
 
     /// Removes a file or link.
     pub async fn unlink(&self, path: impl AsRef<[u8]>) -> Result<(), FsError> {
-        let walked = self.walk(path.as_ref(), Last::Entry).await?;
+        let last = if path.as_ref().ends_with(b"/") { Last::Entry } else { Last::Name };
+        let walked = self.walk(path.as_ref(), last).await?;
         let Some(name) = walked.name.clone() else {
             return Err(FsError::IsADirectory(shown(path.as_ref())));
         };
@@ -446,7 +466,7 @@ impl<T: Store> Fs<T> {
 
     /// Removes an empty directory.
     pub async fn rmdir(&self, path: impl AsRef<[u8]>) -> Result<(), FsError> {
-        let walked = self.walk(path.as_ref(), Last::Entry).await?;
+        let walked = self.walk(path.as_ref(), Last::Name).await?;
         let Some(name) = walked.name.clone() else {
             let shown = shown(path.as_ref());
             return Err(match shown.trim_end_matches('/') {
@@ -484,10 +504,15 @@ impl<T: Store> Fs<T> {
 
     /// Changes attributes; links are followed.
     pub async fn set_attributes(&self, path: impl AsRef<[u8]>, set: SetAttributes) -> Result<(), FsError> {
+        self.apply(path, &set.into()).await
+    }
+
+    /// The same for any attributes.
+    pub async fn apply(&self, path: impl AsRef<[u8]>, changes: &Changes) -> Result<(), FsError> {
         let walked = self.walk(path.as_ref(), Last::Follow).await?;
         match &walked.name {
-            Some(name) => walked.parent.set_attributes(name, set).await,
-            None => walked.parent.set_own_attributes(set).await,
+            Some(name) => walked.parent.apply(name, changes).await,
+            None => walked.parent.apply_own(changes).await,
         }
     }
 

@@ -132,6 +132,9 @@ impl<E: Env> Mount<E> {
     pub fn new(fs: Fs<Container<E>>, options: MountOptions) -> Self {
         let (shared, io) = (fs.0.clone(), fs.0.targets.handle().objects());
         shared.spreads_folders.set(false);
+        shared.protection.is_off.set(true);
+        // Leases, credits and locks end with the handle.
+        shared.targets.handle().block_resumption(true);
         let (env, leases) = (io.env().clone(), Leases::new(io, shared.options.read_at.is_some()));
         let (cache, unstored) = (cache::Cache::new(&env, &shared, &leases), unstored::Unstored::new());
         let inner = Rc::new(Inner {

@@ -91,7 +91,7 @@ impl<E: Env> Inner<E> {
             .filter(|file| file.0.is_of_version(known.0.inode.changed, known.0.inode.is_being_written()))
         {
             Some(file) => {
-                file.0.tracker.reopen_at(at);
+                file.0.tracker.reopen_at(at, false);
                 file
             }
             None => File::at(&self.shared, at, &known.0.inode)?,

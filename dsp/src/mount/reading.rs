@@ -115,7 +115,7 @@ async fn read_array<E: Env>(
         inner.env.scheduler().spawn(Class::Foreground, "expire read-ahead", expiry);
     }
     for chunk in new {
-        let array = file.0.array.clone();
+        let array = file.0.array();
         let epoch = inner.shared.read_epoch();
         inner.env.scheduler().spawn(Class::Foreground, "read ahead", async move {
             let room = IoBuffer::for_overwrite((chunk.range.end - chunk.range.start) as usize);
@@ -131,7 +131,7 @@ async fn read_array<E: Env>(
         return Ok(parts);
     }
     let room = IoBuffer::for_overwrite((range.end - range.start) as usize);
-    let (room, read) = file.0.array.read(inner.shared.read_epoch(), range.start, room).await;
+    let (room, read) = file.0.array().read(inner.shared.read_epoch(), range.start, room).await;
     read?;
     Ok(vec![room.into()])
 }

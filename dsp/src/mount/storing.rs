@@ -299,7 +299,7 @@ async fn write_extents<E: Env>(
 ) -> Result<(), FsError> {
     // The array of an open file remembers its width, so it need not ask to widen in each round.
     let array = marked.and_then(|()| match node.handle() {
-        Some(file) => Ok(file.0.array.clone()),
+        Some(file) => Ok(file.0.array()),
         None => Ok(Rc::new(Array::open(&inner.shared.targets, node.object())?)),
     });
     let write = async |(offset, bytes): (u64, Extent)| {

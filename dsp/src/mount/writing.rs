@@ -168,7 +168,7 @@ async fn write_at_once<E: Env>(
     }
     debug_assert!(data.state.holds_mark(), "a write to the array of an unmarked file");
     let file = node.open_handle()?;
-    let (_, written, result) = file.0.array.write_ordered(Epoch::MAX, start, tail.to_buffer(), order).await;
+    let (_, written, result) = file.0.array().write_ordered(Epoch::MAX, start, tail.to_buffer(), order).await;
     if written > 0 {
         note_written(inner, node, start..start + written as u64);
     }

@@ -47,8 +47,6 @@ const NAMES_AT_ONCE: usize = 64;
 const ATTEMPTS_MAX: u32 = 16;
 /// Folders on a path, at most. The conditions for so many fit into a transaction.
 const DEPTH_MAX: usize = 1024;
-/// `FS_IMMUTABLE_FL` and `FS_APPEND_FL`.
-const PROTECTING_FLAGS: u32 = 0x10 | 0x20;
 
 /// What a purge has done with a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,7 +100,7 @@ impl<E: Env> Way<E> {
         let is_special = !matches!(found.inode.kind(), Kind::File | Kind::Directory | Kind::Symlink);
         found.is_reserved
             || is_special && !found.is_of_asked_kind
-            || (self.file_flags | found.inode.file_flags()) & PROTECTING_FLAGS != 0
+            || (self.file_flags | found.inode.file_flags()) & crate::attributes::flags::PROTECTING != 0
     }
 }
 

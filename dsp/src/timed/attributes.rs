@@ -57,6 +57,7 @@ pub(crate) async fn change_known<T: Store>(
             Some(entry) => entry,
             None => Rc::new(shared.read_existing(place, object, Epoch::MAX, akeys).await?),
         };
+        shared.admit_change(&entry.inode, changes, &place.dkey)?;
         let before = match entry.inode.is_being_written() && changes.size.is_none() {
             true => Box::pin(shared.with_time_of_writes(&entry.inode)).await?,
             false => entry.inode.clone(),

@@ -19,7 +19,7 @@ use crate::{
     file::{FILE_BYTES_MAX, state::Phase},
     format::{
         folder::{NameChange, OWN_DKEY, PARTS, Touch, alive, subfolder},
-        inode::{ALL, InodeInternals, akeys_without_data, records_of},
+        inode::{ALL, InodeInternals, WITH_XATTRS, records_of},
         layout::akey,
     },
     fs::{Shared, Store},
@@ -41,7 +41,7 @@ pub struct Seen<T> {
     /// For the next edit.
     reserved: Cell<Option<ObjectId>>,
     /// The size of a file that its [sole writer](crate::file::state::Proof::EntryUnread) has finished, if nobody has read the entry.
-    sole_size: Option<u64>,
+    pub(super) sole_size: Option<u64>,
 }
 
 /// A part of [`Fs::edit`]. An entry that has a new name already is removed, unless another part moves it away.
@@ -156,8 +156,7 @@ impl<T: Store> Directory<T> {
     #[boxed]
     pub async fn describe(&self, name: &[u8]) -> Result<Option<(Inode, ExtendedAttributes)>, FsError> {
         check_name(name)?;
-        let akeys = [akeys_without_data(), &[akey::XATTRS]].concat();
-        let Some(found) = self.shared.read_with_size(&self.place_of(name), &akeys).await? else {
+        let Some(found) = self.shared.read_with_size(&self.place_of(name), WITH_XATTRS).await? else {
             return Ok(None);
         };
         Ok(Some((found.inode, xattrs::parse(name, found.stored.xattrs())?)))

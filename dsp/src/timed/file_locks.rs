@@ -7,11 +7,11 @@
 //!   a dead process keeps nobody out for longer than its handle lasts.
 //! * The record belongs to the file's object, whatever name the file has.
 
-use std::rc::Rc;
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use daos_dsr::client::{Change, Condition, Document, Fetched, Punch};
 use daos_types::{Epoch, ObjectId};
-use daos_xstream::boxed;
+use daos_xstream::{boxed, rpc::Status};
 use zerocopy::{
     FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned,
     little_endian::{U32, U64, U128},
@@ -23,6 +23,7 @@ use crate::{
     error::shown,
     format::layout,
     fs::{Shared, Store},
+    timed::has_status,
     transactional::TimedOnly,
 };
 
@@ -220,8 +221,60 @@ impl<T: Store> File<T> {
 
     async fn change_locks(&self, call: LockCall, lock: FileLock) -> Result<Option<FileLock>, FsError> {
         let shared = &self.0.shared;
+        let has_none = shared.own_locks.0.borrow().is_empty();
+        // Another task may have taken a lock meanwhile.
+        let is_only_one = || {
+            let all = shared.own_locks.0.borrow();
+            all.iter().all(|(file, locks)| {
+                call == LockCall::Lock && *file == self.object() && locks.iter().all(|held| held.lock == lock)
+            })
+        };
+        match self.change_own_locks(call, lock).await {
+            // The handle has lapsed before its first lock. A read resumes it, and the lock then names the new one.
+            Err(FsError::Storage(error))
+                if has_none && is_only_one() && has_status(&error, Status::BAD_HANDLE) =>
+            {
+                shared.note_own_locks(self.object(), Vec::new());
+                read_locks(&place_of_locks(shared, self.object())?).await?;
+                self.change_own_locks(call, lock).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    #[boxed]
+    async fn change_own_locks(&self, call: LockCall, lock: FileLock) -> Result<Option<FileLock>, FsError> {
+        let shared = &self.0.shared;
         let own = Held { handle: shared.targets.public_number(), kind: LockKind::Range, lock };
-        change_locks(shared, self.object(), call, own).await
+        // It counts as held from before the request, and after one that has failed.
+        let before = shared.own_locks.0.borrow().get(&self.object()).cloned().unwrap_or_default();
+        if call == LockCall::Lock {
+            shared.note_own_locks(self.object(), with(&before, own));
+        }
+        let other = change_locks(shared, self.object(), call, own).await?;
+        let now = shared.own_locks.0.borrow().get(&self.object()).cloned().unwrap_or_default();
+        match (call, other) {
+            (LockCall::Unlock, _) => shared.note_own_locks(self.object(), without(&now, &own)),
+            (LockCall::Lock, Some(_)) if now == with(&before, own) => {
+                shared.note_own_locks(self.object(), before)
+            }
+            _ => {}
+        }
+        Ok(other)
+    }
+}
+
+/// The locks that a library may hold, by file. They end with its container handle, so that is not resumed while there are any.
+#[derive(Default)]
+pub(crate) struct OwnLocks(RefCell<BTreeMap<ObjectId, Vec<Held>>>);
+
+impl<T: Store> Shared<T> {
+    fn note_own_locks(&self, file: ObjectId, locks: Vec<Held>) {
+        let (mut all, has_some) = (self.own_locks.0.borrow_mut(), !locks.is_empty());
+        let had_some = if has_some { all.insert(file, locks) } else { all.remove(&file) }.is_some();
+        if has_some != had_some {
+            self.targets.block_resumption(has_some);
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use daos_xstream::boxed;
 
 use crate::{
     Directory, File, FileType, Fs, FsError, Inode, Kind, LINKS_MAX, NewEntry,
-    attributes::xattrs,
+    attributes::{flags::Access, xattrs},
     directory::{
         Place,
         entry::{Read, with_pointer},
@@ -90,6 +90,7 @@ impl<T: Store> Directory<T> {
         if new.kind != Kind::File {
             return Err(FsError::Invalid("only a regular file can be without a name".to_owned()));
         }
+        let new = &*self.admit_new(new).await?;
         let (inode, xattrs) = (self.new_inode(b".", new).await?, xattrs::encode_new(&new.xattrs)?);
         // Only its use keeps the file.
         let in_use = shared.uses.use_of(inode.object);
@@ -133,6 +134,9 @@ impl<T: Store> Fs<T> {
     /// Makes a hard link: `new` becomes a further name of `existing`. A symbolic link at the end of `existing` is not followed.
     pub async fn link(&self, existing: impl AsRef<[u8]>, new: impl AsRef<[u8]>) -> Result<(), FsError> {
         let from = walk(self.root(), existing.as_ref(), Last::Keep).await?;
+        if let (Some(name), None) = (&from.name, &from.found) {
+            return Err(FsError::NotFound(shown(name)));
+        }
         let (parent, name) = walk(self.root(), new.as_ref(), Last::Entry).await?.absent_file()?;
         let refused =
             || FsError::NotPermitted(format!("{}: a directory has one name only", shown(existing.as_ref())));
@@ -161,6 +165,8 @@ pub(crate) async fn link_place<T: Store>(
                 shown(&from.dkey)
             )));
         }
+        directory.admit(Access::Add).await?;
+        shared.protection.check_change(inode, &from.dkey)?;
         if inode.links() >= LINKS_MAX {
             return Err(FsError::TooManyLinks(shown(&from.dkey)));
         }

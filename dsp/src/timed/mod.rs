@@ -21,6 +21,7 @@ pub(crate) mod attributes;
 mod calls;
 pub(crate) mod closing;
 pub(crate) mod cuts;
+pub(crate) mod drafts;
 pub(crate) mod edits;
 pub(crate) mod entry_change;
 pub(crate) mod file_locks;

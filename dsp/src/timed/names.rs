@@ -164,6 +164,7 @@ pub(crate) async fn unlink<T: Store>(
         if expected.is_some_and(|object| object != entry.inode.object) {
             return Ok(false);
         }
+        shared.protection.check_change(&entry.inode, name)?;
         if entry.inode.file_type == FileType::Directory {
             return Err(FsError::IsADirectory(shown(name)));
         }
@@ -198,6 +199,7 @@ pub(crate) async fn rmdir<T: Store>(
         if expected.is_some_and(|object| object != entry.inode.object) {
             return Ok(false);
         }
+        shared.protection.check_change(&entry.inode, name)?;
         let leaves = subfolder(&entry.inode).ok_or_else(|| FsError::NotADirectory(shown(name)))?;
         let arena = Bump::new();
         let mut transaction = Transaction::new(&arena);

@@ -182,6 +182,8 @@ async fn rename<T: Store>(
         attempts.note(from.name, &source.inode.changed.to_le_bytes())?;
         return Ok(outcome);
     }
+    let replaced = target.as_ref().map(|target| &target.inode);
+    from.parent.admit_move((from.name, &source.inode), to.parent, (to.name, replaced)).await?;
     let (old, now, arena) = (source.name_at(), shared.now(), Bump::new());
     let new = match &target {
         Some(target) => target.name_at().clone(),

@@ -65,7 +65,7 @@ impl<T: Store> OpenFile<T> {
         if inode.is_being_written() {
             let again = async || Ok(StoredSize::of(&self.entry().await?.inode));
             self.shared
-                .size_of_marked(self.array(), (StoredSize::of(&inode), asked), again)
+                .size_of_marked(&self.array(), (StoredSize::of(&inode), asked), again)
                 .await?
                 .apply(&mut inode);
         }

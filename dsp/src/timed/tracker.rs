@@ -69,8 +69,7 @@ impl<T: Store> Tracker<T> {
 
     /// Whether its use has begun, and the file was there then.
     pub(crate) fn is_protected(&self) -> bool {
-        self.in_use.borrow().as_ref().is_some_and(|in_use| in_use.state.get() == UseState::Held)
-            && !self.may_be_gone.get()
+        self.in_use.borrow().as_ref().is_some_and(|in_use| self.uses.holds(in_use)) && !self.may_be_gone.get()
     }
 
     /// Its use, if that has begun and a crash could forget it.
@@ -90,9 +89,9 @@ impl<T: Store> Tracker<T> {
             .is_some_and(|in_use| in_use.state.get() == UseState::Held && in_use.is_stored.get())
     }
 
-    /// The file is opened once more, and was just found at `place`. If a crash may have forgotten its use, that has to begin again.
-    pub(crate) fn reopen_at(&self, place: Place<T>) {
-        if self.unstored_use().is_some_and(|in_use| in_use.is_doubtful(&self.uses)) {
+    /// The file is opened once more, and was just found at `place`. If a crash may have forgotten its use, or that `has_lapsed`, it has to begin again.
+    pub(crate) fn reopen_at(&self, place: Place<T>, has_lapsed: bool) {
+        if has_lapsed || self.unstored_use().is_some_and(|in_use| in_use.is_doubtful(&self.uses)) {
             self.may_be_gone.set(true);
             self.place.replace(Some(place));
         }

@@ -66,6 +66,8 @@ pub(crate) struct InUse {
     object: ObjectId,
     /// Names the use among all others.
     pub(crate) number: u64,
+    /// The number of the container handle at its beginning. It ends with that handle.
+    pub(crate) handle: u128,
     pub(crate) state: Cell<UseState>,
     /// No crash forgets it.
     pub(crate) is_stored: Cell<bool>,
@@ -183,11 +185,13 @@ impl<T: Store> Uses<T> {
 
     /// The use of a file that lasts already.
     pub(crate) fn of(&self, object: ObjectId) -> Option<Rc<InUse>> {
-        self.known
-            .borrow()
-            .get(&object)
-            .and_then(Weak::upgrade)
-            .filter(|known| known.state.get() == UseState::Held)
+        self.known.borrow().get(&object).and_then(Weak::upgrade).filter(|known| self.holds(known))
+    }
+
+    /// A use ends with the container handle under which it has begun.
+    #[inline]
+    pub(crate) fn holds(&self, in_use: &InUse) -> bool {
+        in_use.state.get() == UseState::Held && in_use.handle == self.targets.handle_number()
     }
 
     /// This mount's use of a file, which ends when it is dropped. The target of a new one has to be told.
@@ -226,7 +230,9 @@ impl<T: Store> Uses<T> {
 
     fn keep(&self, object: ObjectId, number: u64, told_at: Time) -> Rc<InUse> {
         let (state, is_stored, told_at) = (Cell::new(UseState::Held), Cell::new(false), Cell::new(told_at));
-        let new = Rc::new(InUse { object, number, state, is_stored, told_at, ended: self.ended.clone() });
+        let handle = self.targets.handle_number();
+        let new =
+            Rc::new(InUse { object, number, handle, state, is_stored, told_at, ended: self.ended.clone() });
         self.known.borrow_mut().insert(object, Rc::downgrade(&new));
         new
     }

@@ -104,6 +104,7 @@ async fn change_held<T: Store>(
     let mut akeys = akeys_without_data().to_vec();
     akeys.extend((!changes.xattrs.is_empty()).then_some(akey::XATTRS));
     let found = directory.shared.read_existing(place, object, turn.epoch(), &akeys).await?;
+    directory.shared.admit_change(&found.inode, changes, &place.dkey)?;
     let mut fields =
         changes.applied(&place.dkey, &found.inode, directory.shared.now())?.fields_unlike(&found.inode);
     fields.extend(

@@ -15,7 +15,7 @@ use crate::{
         path::{Last, walk},
     },
     file::{
-        OpenFile,
+        FILE_BYTES_MAX, OpenFile,
         state::{Event, UnderWay},
     },
     fs::{Shared, Store},
@@ -108,10 +108,15 @@ impl<T: Store> Namespace<T> for Transactional {
 
     async fn append(file: &File<T>, data: IoBuffer) -> (IoBuffer, Result<Range<u64>, FsError>) {
         let offset = match file.size().await {
+            Ok(offset) if data.is_empty() => return (data, Ok(offset..offset)),
+            Ok(offset) if offset + data.len() as u64 > FILE_BYTES_MAX => {
+                return (data, Err(FsError::TooLarge("an append".to_owned())));
+            }
             Ok(offset) => offset,
             Err(error) => return (data, Err(error)),
         };
-        let (data, written) = file.write(offset, data).await;
+        let (data, count, written) = files::write(&file.0, offset, data).await;
+        let written = written.map_err(|error| error.after_prefix(count, offset));
         let end = offset + data.len() as u64;
         (data, written.map(|()| offset..end))
     }

@@ -43,6 +43,7 @@ pub(super) async fn unlink<T: Store>(
     if expected.is_some_and(|object| object != inode.object) {
         return Ok(false);
     }
+    directory.shared.protection.check_change(&inode, name)?;
     if inode.file_type == FileType::Directory {
         return Err(FsError::IsADirectory(shown(name)));
     }
@@ -55,6 +56,7 @@ pub(super) async fn unlink<T: Store>(
 pub(super) async fn rmdir<T: Store>(directory: &Directory<T>, name: &[u8]) -> Result<(), FsError> {
     loop {
         let inode = directory.existing(directory.read_epoch(), name).await?;
+        directory.shared.protection.check_change(&inode, name)?;
         let child = directory.child(name, &inode)?;
         let keys = vec![
             ((directory.object(), None), false),

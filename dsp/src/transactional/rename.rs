@@ -48,6 +48,7 @@ pub(super) async fn rename<T: Store>(from: Walked<T>, to: Walked<T>) -> Result<b
         if target.as_ref().is_some_and(|target| target.object == source.object) {
             return Ok(true);
         }
+        from.parent.admit_move((from_name, &source), &to.parent, (to_name, target.as_ref())).await?;
         let mut keys = vec![
             ((from.parent.object(), None), false),
             ((to.parent.object(), None), false),

@@ -267,6 +267,15 @@ impl<E: Env> ContainerEpochs for Container<E> {
         self.handle().handle().as_u128()
     }
 
+    fn block_resumption(&self, blocks: bool) {
+        self.handle().block_resumption(blocks);
+    }
+
+    fn user(&self) -> (u32, u32) {
+        let user = self.handle().user();
+        (user.uid, user.gid)
+    }
+
     fn public_number(&self) -> u128 {
         self.handle().public_name().as_u128()
     }
@@ -313,6 +322,15 @@ impl<E: Env> TargetObjects for Container<E> {
         let newer = Rc::new(placement_for(self.objects.env(), self.handle()));
         *self.placement.borrow_mut() = newer.clone();
         newer
+    }
+
+    fn pinned(&self) -> Self {
+        Self {
+            objects: self.objects.pinned(),
+            placement: self.placement.clone(),
+            room: self.room.clone(),
+            ..*self
+        }
     }
 
     fn with_room(&self, id: ObjectId) -> ObjectId {

@@ -208,12 +208,21 @@ pub trait ContainerEpochs: Clone + 'static {
     /// The newest epoch of the container that is complete, and lasts.
     fn committed(&self) -> impl Future<Output = Result<Epoch, DsrError>>;
 
-    /// Names the handle among all that there ever are.
+    /// Names the handle among all that there ever are. A resumed handle has another number.
     fn handle_number(&self) -> u128;
 
     /// Names the handle in records that others read, where its number would give them its rights. [`closed`](Self::closed) takes both.
     fn public_number(&self) -> u128 {
         self.handle_number()
+    }
+
+    /// See [`ContainerHandle::block_resumption`](daos_dsm::client::ContainerHandle::block_resumption).
+    #[doc(hidden)]
+    fn block_resumption(&self, _blocks: bool) {}
+
+    /// The user and group of the handle, as the engines know them.
+    fn user(&self) -> (u32, u32) {
+        (0, 0)
     }
 
     /// Which of these handles of the same container are closed. They stay so.
@@ -262,6 +271,13 @@ pub trait TargetObjects: Clone + 'static {
     /// caller's top 32 bits. So it has to be kept somewhere.
     fn with_room(&self, id: ObjectId) -> ObjectId {
         id
+    }
+
+    /// See [`ObjectIo::pinned`](daos_dsm::client::ObjectIo::pinned).
+    #[doc(hidden)]
+    #[must_use]
+    fn pinned(&self) -> Self {
+        self.clone()
     }
 
     /// The same targets for [`Document::rewrite`](super::Document::rewrite). They take nothing but updates.

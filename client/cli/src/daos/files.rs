@@ -176,6 +176,11 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
+/// The root of a user namespace is an ordinary user to the engines, and keeps no owners.
+fn into(target: &Opened, options: CopyOptions) -> CopyOptions {
+    CopyOptions { owners: options.owners && target.container.handle().user().uid == 0, ..options }
+}
+
 async fn copy_in(
     client: &Client,
     from: &Path,
@@ -189,7 +194,7 @@ async fn copy_in(
     })?;
     let opened = Opened::open(client, &to.pool, &to.container, OpenOptions::WRITE).await?;
     let copied = async {
-        let shown = bar.clone();
+        let (shown, options) = (bar.clone(), into(&opened, options));
         let report = move |progress: &Progress| show(&shown, progress);
         Ok(copy::into_container(&opened.container, from, to.path.as_bytes(), options, report).await?)
     };
@@ -231,7 +236,7 @@ async fn copy_between(
         let target = Opened::open(client, &to.pool, &to.container, OpenOptions::WRITE).await?;
         let shown = bar.clone();
         let report = move |progress: &Progress| show(&shown, progress);
-        let (from, to) = (from.path.as_bytes(), to.path.as_bytes());
+        let (from, to, options) = (from.path.as_bytes(), to.path.as_bytes(), into(&target, options));
         let trust = match trust {
             Some(trust) => trust,
             None => Trust::between(&source.container, &target.container).await,
@@ -302,7 +307,6 @@ async fn list(client: &Client, place: &Remote, long: bool) -> Result<Answer, Fai
     });
     let mut entries: Vec<Entry> = listed.await?;
     entries.sort_by(|left, right| left.name.cmp(&right.name));
-    let name = |entry: &Entry| String::from_utf8_lossy(&entry.name).into_owned();
     let text = if long {
         table(
             &entries
@@ -313,7 +317,7 @@ async fn list(client: &Client, place: &Remote, long: bool) -> Result<Answer, Fai
     } else {
         lines(entries.iter().map(|entry| &entry.name))
     };
-    let response: Vec<_> = entries.iter().map(|entry| attributes(&entry.inode, &name(entry))).collect();
+    let response: Vec<_> = entries.iter().map(|entry| attributes(&entry.inode, &entry.name)).collect();
     Ok(Answer::new(json!({ "entries": response }), text))
 }
 
@@ -321,7 +325,7 @@ async fn stat(client: &Client, place: &Remote) -> Result<Answer, Failure> {
     let found = async |fs: &FileSystem| fs.lstat(&place.path).await.map_err(failure);
     let inode = place.read(client, found).await?;
     let text = table(&[long_row(&inode, place.path.clone())]) + &format!("object {}", inode.object);
-    Ok(Answer::new(attributes(&inode, &place.path), text))
+    Ok(Answer::new(attributes(&inode, place.path.as_bytes()), text))
 }
 
 pub(super) fn long_row(inode: &Inode, name: String) -> Vec<String> {
@@ -351,12 +355,23 @@ pub(super) fn type_name(file_type: FileType) -> &'static str {
     }
 }
 
-pub(super) fn attributes(inode: &Inode, name: &str) -> serde_json::Value {
-    json!({
-        "name": name, "type": type_name(inode.file_type), "mode": format!("{:04o}", inode.permissions), "uid": inode.uid,
+/// Gives an object a name or a path. JSON holds only Unicode, so one that is not UTF-8 also gets a field that ends with `_hex`.
+pub(super) fn set_name(object: &mut serde_json::Value, field: &str, name: &[u8]) {
+    object[field] = String::from_utf8_lossy(name).into();
+    if str::from_utf8(name).is_err() {
+        object[format!("{field}_hex")] =
+            String::from_iter(name.iter().map(|byte| format!("{byte:02x}"))).into();
+    }
+}
+
+pub(super) fn attributes(inode: &Inode, name: &[u8]) -> serde_json::Value {
+    let mut object = json!({
+        "name": null, "type": type_name(inode.file_type), "mode": format!("{:04o}", inode.permissions), "uid": inode.uid,
         "gid": inode.gid, "size": inode.size, "atime_ns": inode.accessed, "mtime_ns": inode.modified,
         "ctime_ns": inode.changed, "oid": inode.object,
-    })
+    });
+    set_name(&mut object, "name", name);
+    object
 }
 
 #[cfg(test)]

@@ -13,10 +13,7 @@ use daos_types::show_size;
 use rustix::fs::{CWD, Mode, OFlags};
 use serde_json::json;
 
-use super::{
-    files::{FileSystem, Remote, failure},
-    tree::own_attributes,
-};
+use super::files::{FileSystem, Remote, failure};
 
 pub async fn get(client: &Client, place: &Remote) -> Result<Answer, Failure> {
     let found = async |fs: &FileSystem| {
@@ -54,7 +51,7 @@ pub async fn set(
     let changed = place.write(client, async |fs: &FileSystem| {
         let inode = match fs.stat(&place.path).await {
             Err(FsError::NotFound(_)) => {
-                let attributes = Attributes { options: new, ..own_attributes(0o644) };
+                let attributes = Attributes { options: new, ..daos::own_attributes(fs, 0o666) };
                 let file = fs.create(&place.path, attributes).await.map_err(failure)?;
                 return file.close().await.map_err(failure);
             }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use daos::{Client, ClientEnv, FsError, IoBuffer, Objects};
+use daos::{Client, ClientEnv, FsError, IoBuffer, Objects, fs::OpenFlags, own_attributes};
 use daos_program::output::{Answer, Failure, print};
 use daos_xstream::{Clock, Env};
 use serde_json::json;
@@ -17,7 +17,6 @@ use serde_json::json;
 use super::{
     files::{FileSystem, Remote, failure},
     objects::{at_path, check_json_length, value_answer},
-    tree::own_attributes,
 };
 
 /// Bytes that one request moves.
@@ -26,8 +25,6 @@ const PIECE_BYTES: usize = 1 << 20;
 const PIECES_AHEAD: usize = 4;
 /// How often a thread is asked whether it has something, or has room.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(1);
-/// How often a file is looked for that others make and remove.
-const ATTEMPTS_MAX: usize = 10;
 
 type OpenFile = daos::File<Objects<ClientEnv>>;
 
@@ -101,7 +98,7 @@ pub async fn put(
 /// Opens the file at a path; `None` if only its folder is there.
 async fn find(fs: &FileSystem, path: &str) -> Result<Option<OpenFile>, FsError> {
     match fs.open(path).await {
-        Err(FsError::NotFound(_)) => {
+        Err(FsError::NotFound(_) | FsError::NotADirectory(_)) => {
             let folder = path.trim_end_matches('/').trim_end_matches(|letter| letter != '/');
             fs.open_directory(folder).await.map(|_| None)
         }
@@ -112,23 +109,22 @@ async fn find(fs: &FileSystem, path: &str) -> Result<Option<OpenFile>, FsError> 
 /// Makes the file, or replaces its bytes unless it is appended to. Returns how many bytes of `first` it has got with that.
 async fn begin(
     fs: &FileSystem,
-    (path, mut found): (&str, Option<OpenFile>),
+    (path, found): (&str, Option<OpenFile>),
     first: &[u8],
     append: bool,
 ) -> Result<(OpenFile, usize), FsError> {
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        match found {
-            Some(file) if append => return Ok((file, 0)),
-            Some(file) => return file.refill(first).await.map(|bytes| (file, bytes)),
-            None => match fs.create_filled(path.as_bytes(), own_attributes(0o644), first).await {
-                // Somebody else was faster; or it is a link that leads nowhere.
-                Err(FsError::Exists(_)) if attempts < ATTEMPTS_MAX => found = find(fs, path).await?,
-                made => return made,
-            },
-        }
-    }
+    let (path, attributes) = (path.as_bytes(), own_attributes(fs, 0o666));
+    let flags = OpenFlags { write: !append, append, create: Some(attributes), ..OpenFlags::default() };
+    let file = match found {
+        Some(file) => file.apply_flags(flags).await.map(|()| file)?,
+        None => match fs.create_filled(path, attributes, first).await {
+            // Somebody else was faster; or it is a link that leads nowhere.
+            Err(FsError::Exists(_)) => fs.open_with(path, flags).await?,
+            made => return made,
+        },
+    };
+    let begun = if append { 0 } else { file.refill(first).await? };
+    Ok((file, begun))
 }
 
 /// In a timed container each piece is stored when it is written, and stays.

@@ -2,25 +2,21 @@
 
 use daos::{
     Client, FsError,
-    fs::{Attributes, FileType},
+    fs::{FileType, Inode},
+    own_attributes,
 };
 use daos_program::output::{Answer, Failure};
 use serde_json::json;
 
 use super::files::{FileSystem, Remote, failure};
 
-/// Attributes of what this user makes.
-pub fn own_attributes(permissions: u32) -> Attributes {
-    Attributes::new(permissions, rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw())
-}
-
 pub async fn mkdir(client: &Client, place: &Remote, parents: bool) -> Result<Answer, Failure> {
     let path = place.path.as_str();
     let made = place.write(client, async |fs: &FileSystem| {
         if !parents {
-            return fs.mkdir(path, own_attributes(0o755)).await.map(drop).map_err(failure);
+            return fs.mkdir(path, own_attributes(fs, 0o777)).await.map(drop).map_err(failure);
         }
-        fs.mkdir_all(path, own_attributes(0o755)).await.map(drop).map_err(failure)
+        fs.mkdir_all(path, own_attributes(fs, 0o777)).await.map(drop).map_err(failure)
     });
     made.await?;
     Ok(Answer::new(json!({ "path": path }), ""))
@@ -68,11 +64,11 @@ pub async fn rename(client: &Client, from: &Remote, to: &Remote) -> Result<Answe
     let moved = from.write(client, async |fs: &FileSystem| {
         let mut target = to.path.clone();
         // As everywhere: what is moved to a folder comes into it.
-        if fs.stat(&target).await.is_ok_and(|inode| inode.file_type == FileType::Directory) {
+        if found(fs.stat(&target).await)?.is_some_and(|inode| inode.file_type == FileType::Directory) {
             let name = from.path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
             target = format!("{}/{name}", target.trim_end_matches('/'));
         }
-        if is_link_to(fs, &from.path, &target).await {
+        if is_link_to(fs, &from.path, &target).await? {
             let what = format!(
                 "{} is a link to {target}, and would replace that file; name another place",
                 from.path
@@ -87,7 +83,18 @@ pub async fn rename(client: &Client, from: &Remote, to: &Remote) -> Result<Answe
 }
 
 /// Whether `link` is a symbolic link that leads to the file with the name `file`.
-async fn is_link_to(fs: &FileSystem, link: &str, file: &str) -> bool {
-    fs.readlink(link).await.is_ok()
-        && matches!((fs.stat(link).await, fs.lstat(file).await), (Ok(found), Ok(named)) if found.object == named.object)
+async fn is_link_to(fs: &FileSystem, link: &str, file: &str) -> Result<bool, Failure> {
+    if found(fs.lstat(link).await)?.is_none_or(|inode| inode.file_type != FileType::Symlink) {
+        return Ok(false);
+    }
+    let (linked, named) = (found(fs.stat(link).await)?, found(fs.lstat(file).await)?);
+    Ok(linked.zip(named).is_some_and(|(linked, named)| linked.object == named.object))
+}
+
+/// `None` if a path leads nowhere.
+fn found(stat: Result<Inode, FsError>) -> Result<Option<Inode>, Failure> {
+    match stat {
+        Err(error) if error.is_absence() => Ok(None),
+        stat => stat.map(Some).map_err(failure),
+    }
 }

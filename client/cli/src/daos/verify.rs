@@ -66,8 +66,10 @@ fn as_json(item: &Unreadable) -> serde_json::Value {
         FileType::Directory => "directory",
         FileType::Symlink => "symlink",
     });
-    let path = String::from_utf8_lossy(&item.path);
-    json!({ "path": path, "type": file_type, "cause": item.cause, "error": item.error.to_string() })
+    let mut object =
+        json!({ "path": null, "type": file_type, "cause": item.cause, "error": item.error.to_string() });
+    super::files::set_name(&mut object, "path", &item.path);
+    object
 }
 
 fn text(Report { progress, unreadable, .. }: &Report) -> String {

@@ -1,4 +1,4 @@
-//! File flags, as `chattr` sets them. The library stores them, and the mount enforces them.
+//! File flags, as `chattr` sets them. The library stores them, and leaves it to a mount to enforce them.
 //!
 //! The kernel checks who may set a flag. Flags are judged as last seen, like permissions.
 
@@ -25,10 +25,9 @@ const EXTENDED: [(u32, u32); 5] = [
     (linux::FS_NODUMP_FL, linux::FS_XFLAG_NODUMP),
     (linux::FS_NOATIME_FL, linux::FS_XFLAG_NOATIME),
 ];
-/// Flags that a folder hands on to files.
-const INHERITED: u32 = linux::FS_SYNC_FL | linux::FS_NODUMP_FL | linux::FS_NOATIME_FL;
 const PROTECTING: u32 = linux::FS_IMMUTABLE_FL | linux::FS_APPEND_FL;
-const KNOWN: u32 = INHERITED | PROTECTING | linux::FS_DIRSYNC_FL;
+const KNOWN: u32 =
+    PROTECTING | linux::FS_SYNC_FL | linux::FS_NODUMP_FL | linux::FS_NOATIME_FL | linux::FS_DIRSYNC_FL;
 
 /// `struct fsxattr`: flags, extent size, number of extents, project, and what the mount has no use for.
 type Fsxattr = [u32; 7];
@@ -57,15 +56,6 @@ pub fn is_synchronous(entry: &Entry) -> bool {
 /// Refuses if the flags make a node immutable or append-only.
 pub fn unless_protected(access: Access) -> Result<(), Refused> {
     if access.file_flags & PROTECTING != 0 { Err(EPERM) } else { Ok(()) }
-}
-
-/// The flags of something new in a folder with these.
-pub fn inherited(folder: u32, kind: Kind) -> u32 {
-    match kind {
-        Kind::Directory => folder & (INHERITED | linux::FS_DIRSYNC_FL),
-        Kind::File => folder & INHERITED,
-        _ => 0,
-    }
 }
 
 pub async fn ioctl(tree: &Tree, call: &Call) -> Outcome {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use daos::{
     FsError,
-    fs::{Attributes, Changes, Kind, NewEntry, mount::Seen},
+    fs::{Attributes, Changes, Kind, NewEntry, acl, mount::Seen},
 };
 use daos_xstream::{Time, both};
 use rustix::fs::OFlags;
@@ -47,8 +47,7 @@ async fn new_entry(
         return Err(EPERM);
     }
     let mut new = NewEntry::new(kind, Attributes::new(mode & 0o7777, call.header().uid, call.header().gid));
-    new.file_flags = flags::inherited(folder.file_flags, kind);
-    new.inherit((folder.permissions, folder.gid), &xattrs, umask);
+    new.inherit((folder.permissions, folder.gid, folder.file_flags), xattrs.get(acl::DEFAULT), umask);
     quotas::check_new(tree, parent, &new).await?;
     Ok(new)
 }

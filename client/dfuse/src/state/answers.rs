@@ -19,9 +19,6 @@ use crate::{
     },
 };
 
-/// What programs are told to read and write at once, where nobody has chosen another size.
-const BLOCK_BYTES: u32 = 128 << 10;
-
 pub type Outcome = Result<Reply, Refused>;
 
 /// An answer, and what the kernel owns once it has got it.
@@ -81,7 +78,7 @@ pub fn attr(ino: u64, seen: &Seen) -> Attr {
         gid: inode.gid,
         // The kernel's 32 bits are the lower half of a `dev_t`.
         rdev: inode.device() as u32,
-        blksize: inode.options.chunk_bytes.unwrap_or(BLOCK_BYTES),
+        blksize: inode.block_bytes(),
         flags: 0,
     }
 }

@@ -26,8 +26,11 @@ class LinksAsFiles(GuardedWalks):
         info: dict[str, Any] = self._fs._own_info(path)
         return {**info, "type": "file"} if info["type"] == "link" else info
 
-    def exists(self, path: str, **options: Any) -> bool:
+    def lexists(self, path: str, **options: Any) -> bool:
         return bool(self._fs.lexists(path))
+
+    def _is_pattern(self, path: str) -> bool:
+        return bool(self._fs._removes_by_pattern(path))
 
     def ls(self, path: str, detail: bool = True, **options: Any) -> Any:
         if not self._fs.islink(path):
@@ -42,22 +45,19 @@ class LinksAsFiles(GuardedWalks):
         self._fs.rm_file(path)
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
-        self._refuse_dots(path)
+        self.refuse_dots(path)
         super().rm(path, recursive=recursive, maxdepth=maxdepth)
 
     def cp_file(self, path1: str, path2: str, **options: Any) -> None:
         source, target = self._strip_protocol(path1), self._strip_protocol(path2)
         if source == target:
             return
-        if self._fs.islink(source):
-            self._fs._copy_link(source, target)
-        else:
-            self._fs.cp_file(source, target)
+        self._fs._copy_to_move(source, target)
         self._copied[source] = target
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any) -> None:
         """Copies, then removes exactly what was copied. The generic `mv` expands `path1` again, and may find more."""
-        self._refuse_dots(path1)
+        self.refuse_dots(path1)
         if path1 == path2:
             return
         if isinstance(path2, str) and self._fs.islink(path2) and self._fs.isdir(path2):
@@ -73,7 +73,7 @@ class LinksAsFiles(GuardedWalks):
                 if error.errno != errno.ENOTEMPTY:
                     raise
 
-    def _refuse_dots(self, paths: Any) -> None:
+    def refuse_dots(self, paths: Any) -> None:
         """`link/.` is the link's target, and would be emptied before its own removal fails."""
         for path in paths if isinstance(paths, (list, tuple, set)) else [paths]:
             if self._strip_protocol(path).rpartition("/")[2] in (".", ".."):

@@ -168,7 +168,7 @@ class _View:
             array, size = self._arrays[identifier]
             # A removed array reads as zeros. Each is written in one epoch and removed as a whole, so its size tells.
             if length > 0 and offset + length > size:
-                message = "the checkpoint of this place was replaced, removed or never committed; read its index again"
+                message = "the checkpoint of this place was replaced, removed or never committed, or its reader was evicted; read its index again"
                 raise CheckpointGone(errno.ESTALE, message)
             return array.read(offset, length, epoch=self.epoch)
 

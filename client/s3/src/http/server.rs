@@ -101,7 +101,8 @@ impl Server {
         let end = gateway.clock().now() + STOP_TIMEOUT;
         // Each connection and request holds the server.
         tick_while(&|| Rc::strong_count(&self) > 1 && gateway.clock().now() < end).await;
-        let _ = timeout(gateway.clock(), gateway.clock().now() + LINGER, gateway.pool().disconnect()).await;
+        let _ =
+            timeout(gateway.clock(), gateway.clock().now() + LINGER, gateway.pool.clone().disconnect()).await;
         Ok(())
     }
 

@@ -74,7 +74,8 @@ impl Folder {
             kind,
             Attributes::new(if kind == Kind::Directory { 0o777 } else { 0o666 }, user.uid, user.gid),
         );
-        new.inherit((self.inode.permissions, self.inode.gid), &self.xattrs, 0o022);
+        let folder = (self.inode.permissions, self.inode.gid, self.inode.file_flags());
+        new.inherit(folder, self.xattrs.get(daos::fs::acl::DEFAULT), 0o022);
         new.xattrs.insert(XATTR.to_vec(), record.to_bytes());
         Ok(new)
     }

@@ -11,7 +11,7 @@ use daos_dsm::{
             Label, Name, PoolConnect, PoolCreate, PoolDestroy, PoolEvict, PoolExtend, PoolLookup,
             PropertiesSet, SetAcl, SetOwner, SnapshotCreate, SwapAcl, encode,
         },
-        handles::{Evicts, OpenMode},
+        handles::{Evicts, OpenMode, OpenTerms},
         history::CopySet,
         management,
         marks::AcceptLoss,
@@ -92,6 +92,16 @@ fn kind_in_pool(procedure: u8) -> Option<Kind> {
     }
 }
 
+/// The request of an open that may have a mode, and whose handles it closes.
+fn open_and_evicts<E: Env>(ask: &Ask<E>) -> Result<(ContainerOpen, Evicts), Refusal> {
+    match ask.procedure {
+        container::OPEN => {
+            ask.body().map(|(open, OpenTerms { mode, .. })| (open, mode.unwrap_or_default().evicts))
+        }
+        _ => ask.body().map(|(open, OpenMode { evicts, .. })| (open, evicts)),
+    }
+}
+
 fn kind_in_container<E: Env>(ask: &Ask<E>) -> Result<Option<Kind>, Refusal> {
     use container::*;
     Ok(match ask.procedure {
@@ -103,7 +113,7 @@ fn kind_in_container<E: Env>(ask: &Ask<E>) -> Result<Option<Kind>, Refusal> {
         | SETTLE | LEVEL_MAKE | FORGET_NOTES | CREDIT => None,
         ATTRIBUTES_SET | SNAPSHOT_CREATE | CLOSE_OTHERS => Some(Kind::Routine),
         OPEN_CLAIMED => ask.body::<(ContainerOpen, bool)>()?.1.then_some(Kind::Change),
-        OPEN_WITH_MODE => match ask.body::<(ContainerOpen, OpenMode)>()?.1.evicts {
+        OPEN | OPEN_WITH_MODE => match open_and_evicts(ask)?.1 {
             Evicts::None => None,
             Evicts::Own => Some(Kind::Routine),
             Evicts::All => Some(Kind::Change),
@@ -325,9 +335,9 @@ impl<E: Env> Line<'_, E> {
                 return ask.body().map(|open| self.open(&open, false));
             }
             container::OPEN_CLAIMED => return ask.body().map(|(open, force)| self.open(&open, force)),
-            container::OPEN_WITH_MODE => {
-                let (open, mode): (_, OpenMode) = ask.body()?;
-                self.open(&open, mode.evicts != Evicts::None);
+            container::OPEN | container::OPEN_WITH_MODE => {
+                let (open, evicts) = open_and_evicts(ask)?;
+                self.open(&open, evicts != Evicts::None);
                 return Ok(());
             }
             _ => self.handle(ask.handle),

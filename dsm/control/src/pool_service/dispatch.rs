@@ -46,8 +46,15 @@ impl<E: Env> PoolService<E> {
             container::CREDIT => answer(&Box::pin(self.credits.serve(ask)).await?),
             container::ORIGIN => answer(&self.queries.container_origin(ask).await?),
             container::INFO => answer(&self.queries.container_info(ask).await?),
-            container::OPEN_LEVELLED | container::OPEN_CLAIMED | container::OPEN_WITH_MODE => {
-                answer(&self.handles.open(ask).await?)
+            container::OPEN
+            | container::OPEN_LEVELLED
+            | container::OPEN_CLAIMED
+            | container::OPEN_WITH_MODE => {
+                let (opened, levels, standing) = self.handles.open(ask).await?;
+                match ask.procedure {
+                    container::OPEN => answer(&(opened, levels, standing)),
+                    _ => answer(&(opened, levels)),
+                }
             }
             container::SETTLE => answer(&Box::pin(self.epochs.settled_epoch(ask)).await?),
             container::SNAPSHOT_IDENTITY => answer(&self.epochs.snapshot_identity(ask).await?),

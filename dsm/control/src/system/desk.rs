@@ -183,6 +183,7 @@ const CONTAINER_PROCEDURES: &[(u8, &str)] = &[
     (container::SET_ACL, "set_acl"),
     (container::SET_OWNER, "set_owner"),
     (container::CREATE_LEVELLED, "create_levelled"),
+    (container::OPEN, "open"),
     (container::OPEN_LEVELLED, "open_levelled"),
     (container::LEVEL_MAKE, "level_make"),
     (container::SETTLE, "settle"),

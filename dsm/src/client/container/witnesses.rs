@@ -75,7 +75,7 @@ impl<E: Env> ContainerHandle<E> {
     pub(in crate::client) fn note_connection(&self, ordinal: u32, addresses: &[Address], hold: &Hold) {
         let (env, witnesses) = (self.caller().env(), &self.0.witnesses);
         // Handles differ in their order, so that no target is the witness of all.
-        let shared = (self.0.handle.as_u64_pair().1 ^ u64::from(ordinal)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let shared = (self.0.id.as_u64_pair().1 ^ u64::from(ordinal)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let order = if env.has_defect(PRIVATE_WITNESS) { hold.peer().0 } else { shared };
         // All of them: the engines of a node share its host, and those of two nodes may have sockets of the same name.
         let engine = addresses.iter().map(|address| address.without_xstream().to_owned()).collect();

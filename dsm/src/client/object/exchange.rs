@@ -7,6 +7,7 @@ use daos_xstream::{
     rpc::{Call, Opcode, OrderedCall, Reply, RpcError, Status},
     timeout,
 };
+use uuid::Uuid;
 
 use super::{ObjectAddress, ObjectIo};
 use crate::{
@@ -63,6 +64,12 @@ impl<E: Env> ObjectIo<E> {
                 Err(error) => return (bulk.map(|(buffer, _)| buffer), Err(error)),
             }
         }
+        if changes
+            && self.needs_check()
+            && let Err(error) = self.check_open(at).await
+        {
+            return (bulk.map(|(buffer, _)| buffer), Err(error));
+        }
         let ordered =
             if changes { Some(OrderedCall::begin(self.container.caller().endpoint()).await) } else { None };
         let mut body = self.shared.scratch.borrow_mut().pop().unwrap_or_default();
@@ -92,13 +99,14 @@ impl<E: Env> ObjectIo<E> {
         };
         // An attempt may have been carried out, or still be.
         let mut in_doubt = false;
-        let mut wait = None;
+        let (mut wait, mut handle) = (None, self.handle_for(changes));
         let result = loop {
             let timing = (&patience, ordered.as_ref());
-            let error = match self.attempt(at, procedure, &mut bulk, &encode, &mut body, timing).await {
-                Ok(reply) => break Ok(reply),
-                Err(error) => error,
-            };
+            let error =
+                match self.attempt((at, handle), procedure, &mut bulk, &encode, &mut body, timing).await {
+                    Ok(reply) => break Ok(reply),
+                    Err(error) => error,
+                };
             tracing::debug!(ordinal = at.ordinal, procedure, %error, "an attempt has failed");
             let wait = wait.get_or_insert_with(|| self.container.caller().wait());
             self.name_target(wait, at.ordinal as usize);
@@ -125,6 +133,15 @@ impl<E: Env> ObjectIo<E> {
                 Verdict::Again => {}
                 Verdict::Reconnect => self.forget(at.ordinal),
                 Verdict::Final if self.has_moved(at.ordinal, &error).await => self.forget(at.ordinal),
+                Verdict::Final if error.status() == Status::BAD_HANDLE => {
+                    let refusal = self.refusal(at.ordinal, error.clone());
+                    let resumed = self.container.resume(handle, refusal.clone()).await;
+                    // The target knows the number of a change only together with its handle.
+                    if resumed.is_err() || changes && in_doubt || self.handle_for(changes) == handle {
+                        break Err(resumed.err().unwrap_or(refusal));
+                    }
+                    handle = self.handle_for(changes);
+                }
                 Verdict::Final => break Err(self.refusal(at.ordinal, error)),
             }
             in_doubt |= !error.nothing_changed();
@@ -158,7 +175,7 @@ impl<E: Env> ObjectIo<E> {
 
     pub(super) async fn attempt(
         &self,
-        at: ObjectAddress,
+        (at, handle): (ObjectAddress, Uuid),
         procedure: u8,
         bulk: &mut Option<(IoBuffer, Access)>,
         encode: &impl Fn(&mut Vec<u8>, Option<RemoteBuffer>),
@@ -172,7 +189,7 @@ impl<E: Env> ObjectIo<E> {
             rank,
             target,
             map_version: at.map_version,
-            handle: self.container.handle(),
+            handle,
             flags: 0,
             timeout: patience.attempt(),
         };

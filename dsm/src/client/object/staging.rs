@@ -81,9 +81,16 @@ impl<E: Env> ObjectIo<E> {
             (data.len(), encode_staged((at, epoch, flags), offset, &data, self.env().rng().next_u64()));
         let (mut bulk, patience) = (Some((data, Access::Read)), self.container.caller().patience());
         let timing = (&patience, None);
-        self.attempt(at, procedure::STAGE, &mut bulk, &encode(&body, length), &mut Vec::new(), timing)
-            .await
-            .ok()?;
+        self.attempt(
+            (at, self.handle_for(true)),
+            procedure::STAGE,
+            &mut bulk,
+            &encode(&body, length),
+            &mut Vec::new(),
+            timing,
+        )
+        .await
+        .ok()?;
         Some(StagedWrite { at, epoch, body, data: bulk?.0 })
     }
 
@@ -98,7 +105,14 @@ impl<E: Env> ObjectIo<E> {
             let (patience, encode) =
                 (self.container.caller().patience(), |out: &mut Vec<u8>, _| out.extend(ticket));
             let reply = self
-                .attempt(at, procedure::AWAIT_SEALED, &mut None, &encode, &mut Vec::new(), (&patience, None))
+                .attempt(
+                    (at, self.handle_for(true)),
+                    procedure::AWAIT_SEALED,
+                    &mut None,
+                    &encode,
+                    &mut Vec::new(),
+                    (&patience, None),
+                )
                 .await;
             if reply.is_ok_and(|reply| reply.body() == [1]) {
                 sealed();

@@ -25,6 +25,8 @@ pub struct Cluster {
     pub engines: Vec<Node>,
     /// The limits that engines get at their next start.
     pub open_files: OpenFileLimits,
+    /// Clients resume their handles, as real ones do.
+    pub resumes: bool,
     /// Of each engine.
     targets: u32,
 }
@@ -88,11 +90,11 @@ impl Cluster {
         let (engines, targets) = if seed.is_multiple_of(2) { (1, targets) } else { (targets, 1) };
         let engines: Vec<Node> = (0..engines).map(|_| sim.add_node(targets)).collect();
         engines.iter().for_each(Node::trust);
-        let cluster = Self { sim, engines, open_files: OpenFileLimits::default(), targets };
+        let cluster = Self { sim, engines, open_files: OpenFileLimits::default(), resumes: false, targets };
         cluster.start(&cluster.engines.iter().enumerate().collect::<Vec<_>>());
         let addresses = cluster.addresses();
         let made = cluster.sim.block_on(&cluster.client(), move |env| async move {
-            let service = service_of(&env, addresses);
+            let service = service_of(&env, (addresses, false));
             let label = |text: &str| text.parse::<Label>().ok();
             let spec = PoolSpec { label: label("tank"), bytes, ..PoolSpec::default() };
             service.pool_create(&spec).await?;
@@ -160,6 +162,15 @@ impl Cluster {
         self.start(&self.engines.iter().enumerate().collect::<Vec<_>>());
     }
 
+    /// Closes all handles of the pool, as an administrator does.
+    pub fn evict(&self) {
+        let addresses = self.addresses();
+        let evict = move |env| async move {
+            service_of(&env, (addresses, false)).pool_evict("tank".parse().expect("a name"), None).await
+        };
+        self.sim.block_on(&self.client(), evict).expect("ends").expect("evicted");
+    }
+
     /// A node for a client process.
     pub fn client(&self) -> Node {
         self.sim.add_node(1)
@@ -167,7 +178,7 @@ impl Cluster {
 
     /// Begins a task of a client with a mount. It goes on while the world runs.
     pub fn begin<F: Future<Output = ()> + 'static>(&self, client: &Node, task: impl Fn(Tree) -> F + 'static) {
-        let (addresses, task) = (self.addresses(), Rc::new(task));
+        let (addresses, task) = ((self.addresses(), self.resumes), Rc::new(task));
         client.start(move |env| {
             let (addresses, task) = (addresses.clone(), task.clone());
             async move { task(Tree::mount(&env, addresses).await).await }
@@ -180,7 +191,7 @@ impl Cluster {
         client: &Node,
         task: impl FnOnce(Tree) -> F + 'static,
     ) -> T {
-        let addresses = self.addresses();
+        let addresses = (self.addresses(), self.resumes);
         let done = self
             .sim
             .block_on(client, move |env| async move { task(Tree::mount(&env, addresses).await).await });
@@ -196,10 +207,11 @@ fn home() -> Name {
     "home".parse().expect("a name")
 }
 
-fn service_of(env: &SimEnv, addresses: Vec<Vec<Address>>) -> Service<SimEnv> {
+fn service_of(env: &SimEnv, (addresses, resumes): (Vec<Vec<Address>>, bool)) -> Service<SimEnv> {
     let endpoint = Endpoint::of(env).unwrap_or_else(|| Endpoint::new(env, EndpointConfig::default()));
     let config = ClientConfig {
         call_timeout: Duration::from_secs(3600),
+        resumes,
         ..ClientConfig::new(Identity { uid: 1000, gid: 1000 })
     };
     Service::of_engines(Caller::new(endpoint, config), addresses)
@@ -222,7 +234,7 @@ impl Tree {
         Self { container, fs, env: self.env.clone() }
     }
 
-    async fn mount(env: &SimEnv, addresses: Vec<Vec<Address>>) -> Self {
+    async fn mount(env: &SimEnv, addresses: (Vec<Vec<Address>>, bool)) -> Self {
         let pool = connect(&service_of(env, addresses)).await;
         let container = pool.container_open(home(), OpenOptions::WRITE).await.expect("opened");
         let fs = Fs::mount(&Container::new(&container), options(env, None)).await.expect("mounted");

@@ -64,7 +64,11 @@ fn a_reader_without_a_use_gets_no_zeros() {
                 pause(&tree, 600).await;
                 file.read_bytes(0, 9000).await
             };
-            let (read, removed) = both(read, tree.fs.unlink("/file")).await;
+            let remove = async {
+                pause(&tree, 600).await;
+                tree.fs.unlink("/file").await
+            };
+            let (read, removed) = both(read, remove).await;
             removed.expect("removed");
             found += u32::from(is_found(read));
         }

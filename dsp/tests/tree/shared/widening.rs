@@ -158,6 +158,8 @@ fn stat_and_removal_cost_the_same_in_any_pool() {
                 let object = file.object();
                 file.write_at(0, &vec![1; bytes]).await.and(file.close().await).expect("written");
                 tree.fs.sync().await.expect("synced");
+                // An open folder reads its own flags once a second.
+                other.unlink(b"absent").await.expect_err("not there");
                 costs.push(
                     requests(&tree, &endpoints, async { other.unlink(b"file").await.expect("removed") })
                         .await,

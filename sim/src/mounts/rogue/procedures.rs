@@ -10,7 +10,7 @@ use daos_dsm::{
         control::*,
         credits::CreditRequest,
         engine::{self, Asked, Join, Present, Relayed, Successor, Told},
-        handles::OpenMode,
+        handles::{OpenMode, OpenTerms},
         history::{CopySet, DifferencesRequest, IdentityRequest, NamesRequest, Settle},
         hosting::VpoolName,
         management,
@@ -172,6 +172,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         container::LOOKUP => any::<ContainerLookup>,
     }
     CONTAINER, NewHandle, OK {
+        container::OPEN => any::<(ContainerOpen, OpenTerms)>,
         container::OPEN_LEVELLED => any::<ContainerOpen>,
         container::OPEN_CLAIMED => any::<(ContainerOpen, bool)>,
         container::OPEN_WITH_MODE => any::<(ContainerOpen, OpenMode)>,

@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::{arguments::Changes, explained};
 use crate::daos::{
-    files::{FileSystem, failure, type_name},
+    files::{FileSystem, failure, set_name, type_name},
     options::place_of,
     streams::pause,
 };
@@ -187,6 +187,8 @@ fn as_line(change: &PathChange) -> String {
 }
 
 fn as_json(change: &PathChange) -> serde_json::Value {
-    let from = change.from.as_deref().map(String::from_utf8_lossy);
-    json!({ "change": verb(change.kind), "path": String::from_utf8_lossy(&change.path), "from": from, "type": type_name(change.file_type) })
+    let mut object = json!({ "change": verb(change.kind), "path": null, "from": null, "type": type_name(change.file_type) });
+    set_name(&mut object, "path", &change.path);
+    change.from.as_deref().inspect(|from| set_name(&mut object, "from", from));
+    object
 }

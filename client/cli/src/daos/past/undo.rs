@@ -78,7 +78,7 @@ pub async fn versions(client: &Client, place: &Remote) -> Result<Answer, Failure
             few => few.join(" "),
         };
         rows.push(vec![time.clone().unwrap_or_else(|| "-".to_owned()), size, epoch.to_string(), some_names]);
-        let entry = inode.as_ref().map(|inode| files::attributes(inode, &place.path));
+        let entry = inode.as_ref().map(|inode| files::attributes(inode, place.path.as_bytes()));
         list.push(json!({ "epoch": epoch, "time": time, "entry": entry, "snapshots": names }));
     }
     Ok(Answer::new(json!({ "versions": list }), table(&rows)))

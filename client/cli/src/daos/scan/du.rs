@@ -13,8 +13,8 @@ use daos_program::{
 use daos_types::{show_size, text::escape_bytes};
 use serde_json::json;
 
-use super::{Du, arguments::By, set_path};
-use crate::daos::files::failure;
+use super::{Du, arguments::By};
+use crate::daos::files::{failure, set_name};
 
 pub async fn run(client: &Client, du: &Du, json_wanted: bool) -> Result<Answer, Failure> {
     let (by, heading, database, id_key) = match (du.by, du.depth) {
@@ -51,7 +51,7 @@ pub async fn run(client: &Client, du: &Du, json_wanted: bool) -> Result<Answer, 
         let mut row = as_json(usage);
         let label = match subject {
             Subject::Folder(path) => {
-                set_path(&mut row, path);
+                set_name(&mut row, "path", path);
                 escape_bytes(path)
             }
             Subject::Owner(id) => {

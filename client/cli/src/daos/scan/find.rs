@@ -23,8 +23,8 @@ use daos_types::{
 };
 use serde_json::json;
 
-use super::{Find, Scanning, arguments::Type, set_path};
-use crate::daos::files::{attributes, failure, long_row};
+use super::{Find, Scanning, arguments::Type};
+use crate::daos::files::{attributes, failure, long_row, set_name};
 
 /// Names that are removed before they are listed. After an error, so many may be gone and not listed.
 const PURGED_AT_ONCE: usize = 64;
@@ -123,8 +123,8 @@ impl Listing<'_> {
             }
             if self.json_wanted {
                 let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
-                let mut entry = attributes(inode, &String::from_utf8_lossy(name));
-                set_path(&mut entry, &path);
+                let mut entry = attributes(inode, name);
+                set_name(&mut entry, "path", &path);
                 if let Some(outcome) = outcome {
                     entry["outcome"] = outcome.as_str().into();
                 }

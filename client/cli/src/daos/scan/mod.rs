@@ -83,11 +83,3 @@ impl Scanning<'_> {
         self.bar.set_message(format!("{seen} names"));
     }
 }
-
-/// Gives an object its `path`. JSON holds only Unicode, so a path that is not UTF-8 also gets `path_hex`.
-fn set_path(object: &mut serde_json::Value, path: &[u8]) {
-    object["path"] = String::from_utf8_lossy(path).into();
-    if str::from_utf8(path).is_err() {
-        object["path_hex"] = String::from_iter(path.iter().map(|byte| format!("{byte:02x}"))).into();
-    }
-}

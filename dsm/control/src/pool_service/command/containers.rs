@@ -148,7 +148,8 @@ impl<E: Env> PoolState<E> {
 
     pub(super) fn remove(&self, tables: &mut Tables, container: Uuid) -> Result<(), Refusal> {
         self.store(|batch| {
-            const KINDS: [Kind; 11] = [
+            const KINDS: [Kind; 12] = [
+                Kind::Evictions,
                 Kind::Payer,
                 Kind::Stranger,
                 Kind::Export,

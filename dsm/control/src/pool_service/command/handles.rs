@@ -50,6 +50,14 @@ impl<E: Env> PoolState<E> {
         Ok(tables.remove_pool_handle(handle))
     }
 
+    pub(super) fn count_eviction(&self, tables: &mut Tables, container: Uuid) -> Result<(), Refusal> {
+        let count = tables.evictions.get(&container).map_or(1, |count| count + 1);
+        let key = records::key(Kind::Evictions, &[container.as_bytes()]);
+        self.store(|batch| batch.put(Table::Main, key, records::encode(&count)))?;
+        tables.evictions.insert(container, count);
+        Ok(())
+    }
+
     pub(super) fn open(&self, tables: &mut Tables, open: &Open, limits: &Limits) -> Result<(), Refusal> {
         let asking = tables.pool_handle(open.pool_handle, Capabilities::READ)?.clone();
         let known = tables.container_of.contains_key(&open.handle);

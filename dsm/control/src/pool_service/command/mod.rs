@@ -105,6 +105,8 @@ pub enum Command {
     Forget { records: Vec<(Table, Vec<u8>)> },
     /// A container is gone.
     Remove { container: Uuid },
+    /// Handles of a container are about to be evicted on request. Nil: of the pool.
+    Eviction { container: Uuid },
     /// A container handle is open.
     Open(Open),
     /// Whoever had a container handle has closed it. An engine is missing that has to give up what it had not committed.
@@ -193,6 +195,7 @@ impl<E: Env> PoolState<E> {
             Command::Mark { asking, container, force } => self.mark(tables, asking, container, force)?,
             Command::Forget { ref records } => self.forget(records)?,
             Command::Remove { container } => self.remove(tables, container)?,
+            Command::Eviction { container } => self.count_eviction(tables, container)?,
             Command::Open(ref open) => self.open(tables, open, limits)?,
             Command::Leave { container, handle } => self.leave(tables, container, handle)?,
             Command::Close { container, handle } => removal = Some(self.close(tables, container, handle)?),

@@ -37,8 +37,9 @@ impl<E: Env> Handles<E> {
     /// Closes the other handles that the same user has open for writing.
     pub async fn close_others(&self, ask: &Ask<E>) -> Result<EpochState, Refusal> {
         let (pool, container) = self.pools.open_container(ask, Capabilities::WRITE)?;
-        let others = pool.tables.borrow().others_of_user(container, ask.handle);
         let close_all = async {
+            self.count_eviction(&pool, container)?;
+            let others = pool.tables.borrow().others_of_user(container, ask.handle);
             for other in others {
                 self.close(&pool, other).await?;
             }

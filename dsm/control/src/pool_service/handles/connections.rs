@@ -115,6 +115,7 @@ impl<E: Env> Handles<E> {
             self.leadership.leads_still().await?;
             return Ok(count);
         }
+        self.count_eviction(&pool, Uuid::nil())?;
         if let Some(only) = request.handle {
             handles.retain(|handle| *handle == only);
         }

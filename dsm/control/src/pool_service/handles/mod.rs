@@ -9,6 +9,7 @@
 //! open_modes.rs   exclusive handles, and those that evict others
 //! opening.rs      container handles are opened, and told to targets
 //! read_only.rs    pools that have no writers
+//! resuming.rs     which closed handles a client may replace
 //! revoking.rs     handles whose users have lost their permissions
 //! ```
 
@@ -37,6 +38,7 @@ mod eviction;
 mod open_modes;
 mod opening;
 mod read_only;
+mod resuming;
 mod revoking;
 
 pub use askers::Askers;

@@ -41,6 +41,10 @@ impl<E: Env> Handles<E> {
         mode: OpenMode,
     ) -> Result<Capabilities, Refusal> {
         let (capabilities, evicted) = pool.tables.borrow().plan_mode(ask.handle, container, request, mode)?;
+        // Also with nothing to close: a handle of a silent client may be about to resume.
+        if mode.evicts != Evicts::None && !pool.tables.borrow().container_of.contains_key(&ask.handle) {
+            self.count_eviction(pool, container)?;
+        }
         if evicted.is_empty() {
             return Ok(capabilities);
         }

@@ -6,6 +6,7 @@ use daos_dsm::{
     rpc::{
         container,
         control::{ContainerKind, ContainerOpen, ContainerOpened},
+        handles::{OpenTerms, Standing},
         target::{HandleInfo, Order},
     },
 };
@@ -25,11 +26,17 @@ use crate::{
 };
 
 impl<E: Env> Handles<E> {
-    pub async fn open(&self, ask: &Ask<E>) -> Result<(ContainerOpened, Option<Levels>), Refusal> {
-        let (request, force, mode): (ContainerOpen, _, _) = match ask.procedure {
-            container::OPEN_CLAIMED => ask.body().map(|(request, force)| (request, Some(force), None))?,
-            container::OPEN_WITH_MODE => ask.body().map(|(request, mode)| (request, None, Some(mode)))?,
-            _ => (ask.body()?, None, None),
+    pub async fn open(&self, ask: &Ask<E>) -> Result<(ContainerOpened, Option<Levels>, Standing), Refusal> {
+        let with_mode = |mode| OpenTerms { mode, resumes: None };
+        let (request, force, OpenTerms { mode, resumes }): (ContainerOpen, _, _) = match ask.procedure {
+            container::OPEN => ask.body().map(|(request, terms)| (request, None, terms))?,
+            container::OPEN_CLAIMED => {
+                ask.body().map(|(request, force)| (request, Some(force), with_mode(None)))?
+            }
+            container::OPEN_WITH_MODE => {
+                ask.body().map(|(request, mode)| (request, None, with_mode(Some(mode))))?
+            }
+            _ => (ask.body()?, None, with_mode(None)),
         };
         let pool = self.pools.pool_of(request.pool_handle, &ask.responder)?;
         if ask.handle.is_nil() {
@@ -72,6 +79,7 @@ impl<E: Env> Handles<E> {
             cookie: Cookie(self.env.rng().next_u64() | 2),
         };
         Self::unless_gone(&ask.responder)?;
+        let standing = pool.tables.borrow().standing(request.pool_handle, container, resumes)?;
         self.add_handle(&pool, open)?;
         self.pools.used(&pool, ask.handle, &ask.responder);
         pool.rdb.settled().await?;
@@ -88,7 +96,11 @@ impl<E: Env> Handles<E> {
         let properties = pool.tables.borrow_mut().container(container)?.properties(rd_fac);
         let epochs = self.settled_state(&pool, container, ask.handle).await?;
         let (_, open) = pool.tables.borrow().open_handle(ask.handle)?;
-        Ok((ContainerOpened { uuid: container, properties, epochs, capabilities: open.capabilities }, levels))
+        Ok((
+            ContainerOpened { uuid: container, properties, epochs, capabilities: open.capabilities },
+            levels,
+            standing,
+        ))
     }
 
     /// Applies an open. A new handle of a timed container begins narrow.

@@ -135,6 +135,7 @@ impl Tables {
         self.destroying.remove(&uuid);
         self.copies.remove(&uuid);
         self.activities.remove(&uuid);
+        self.evictions.remove(&uuid);
         self.exports.remove(&uuid);
         self.ledger.disown(uuid);
     }

@@ -206,6 +206,11 @@ async fn load_container_marks<E: Env>(
         Ok::<(), Refusal>(())
     })
     .await?;
+    rdb.for_each(Table::Main, &of_kind(Kind::Evictions), |key, value| {
+        tables.evictions.insert(records::uuid_at(key, 0)?, records::decode(value)?);
+        Ok::<(), Refusal>(())
+    })
+    .await?;
     rdb.for_each(Table::Main, &of_kind(Kind::Destroying), |key, _| {
         tables.mark(records::uuid_at(key, 0)?, Destruction { under_way: false, failures: 0, due: now });
         Ok::<(), Refusal>(())

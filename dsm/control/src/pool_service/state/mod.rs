@@ -133,6 +133,8 @@ pub struct Tables {
     pub copies: BTreeMap<Uuid, CopyState>,
     /// What was last done to them.
     pub activities: BTreeMap<Uuid, records::Activity>,
+    /// How often their handles were evicted on request. Nil: those of the whole pool.
+    pub evictions: BTreeMap<Uuid, u64>,
     /// The containers that S3 gateways serve, and since when.
     pub exports: BTreeMap<Uuid, u64>,
     /// Hard quotas, and who holds what.
@@ -225,6 +227,7 @@ impl Tables {
             destroying: BTreeMap::new(),
             copies: BTreeMap::new(),
             activities: BTreeMap::new(),
+            evictions: BTreeMap::new(),
             exports: BTreeMap::new(),
             ledger: Ledger::default(),
             credits: Book::default(),
