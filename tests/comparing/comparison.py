@@ -58,6 +58,9 @@ class Comparison:
         # The caller and the reference's inode number of each open slot.
         self.open_files: dict[int, tuple[int, int]] = {}
         self.open_modes: dict[int, str] = {}
+        # Open slots without a write, and those of them that an engine's crash may have forgotten: docs/limits.md.
+        self.unwritten: set[int] = set()
+        self.forgotten: set[int] = set()
         self.umasks: set[int] = set()
         self.evicted: set[int] = set()
         self.last = Call("connect")
@@ -122,12 +125,14 @@ class Comparison:
             self.umasks.add(call.caller)
         self.last = call
         got = self._ask_tested(call, fault)
+        self._note_use(call, got, fault)
+        is_forgotten = call.name in ON_OPEN_FILES and call.slot in self.forgotten
         if call.name == "close":
             del self.open_files[call.slot]
         elif any(got.error in row.errors.split() for row in rows):
             return
         local_call = next((replace(call, name=row.instead) for row in rows if row.instead), call)
-        if self.stage.has_faults and got.error and not got.means_absent and call.caller != OUTSIDER:
+        if self.stage.has_faults and got.error and (is_forgotten or not got.means_absent) and call.caller != OUTSIDER:
             return self._follow_failure(local_call, got)
         before = self._local_tree() if got.error and any(row.may_do_less for row in rows) else None
         expected = self._ask_reference(local_call)
@@ -141,6 +146,16 @@ class Comparison:
         if before:
             self._compare_partial_work(call, before)
 
+    def _note_use(self, call: Call, got: Answer, fault: Call | None) -> None:
+        if call.name == "open":
+            self.unwritten.add(call.slot)
+            self.forgotten.discard(call.slot)
+        if fault and fault.mode == "kill":
+            self.forgotten |= self.unwritten
+        if call.name in ("write", "append") and call.length and not got.error:
+            self.unwritten.discard(call.slot)
+            self.forgotten.discard(call.slot)
+
     def _ask_tested(self, call: Call, fault: Call | None) -> Answer:
         adapter = self.stage.tested[call.caller]
         if not fault:
@@ -149,8 +164,16 @@ class Comparison:
         answer = adapter.receive()
         if fault.mode == "evict":
             self.evicted = {0, 1}
-        self._await(OUTSIDER)
+        wait_until("the outsider works", self._outsider_can_change, RECOVERY_SECONDS)
         return answer
+
+    def _outsider_can_change(self) -> bool:
+        """An evicted mount may still answer lookups from its cache."""
+        try:
+            os.utime(self.stage.tested[OUTSIDER].root)
+        except OSError:
+            return False
+        return True
 
     def _ask_reference(self, call: Call) -> Answer:
         return self.stage.reference[call.caller].ask(call, self.folder)
