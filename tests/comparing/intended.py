@@ -6,8 +6,9 @@ It has at most 15 rows. None may lose data, widen a mode or hide an error.
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import PurePath
 
-from comparing.calls import Call
+from comparing.calls import RECENT, Call
 from comparing.posix import has_flag
 
 
@@ -43,6 +44,9 @@ class Case:
     @property
     def is_roundabout(self) -> bool:
         texts = list(self.call.paths)
+        ways = [way for place in (self.path, self.new_path) for way in PurePath(place).parents]
+        if any(os.path.islink(way) and not os.path.exists(way) for way in ways):
+            return True
         for place in self.path, self.new_path:
             for _ in range(8):
                 if os.path.islink(place):
@@ -52,7 +56,14 @@ class Case:
 
     @property
     def is_open(self) -> bool:
-        return os.path.isfile(self.new_path) and os.stat(self.new_path).st_ino in self.open_files
+        # fsspec makes the folder before a `..`.
+        place = os.path.realpath(self.new_path)
+        return os.path.isfile(place) and os.stat(place).st_ino in self.open_files
+
+    @property
+    def is_in_old_folder(self) -> bool:
+        place = os.path.realpath(self.new_path)
+        return os.path.isfile(place) and os.stat(os.path.dirname(place)).st_mtime < RECENT
 
 
 @dataclass(frozen=True)
@@ -85,8 +96,8 @@ TABLE = (
     Intended(
         "C has no appends: `O_APPEND` fails with `ENOTSUP`.",
         "dfs dfs_sys",
-        "open",
-        lambda case: "a" in case.call.mode,
+        "open append",
+        lambda case: "a" in case.call.mode or case.call.name == "append",
         errors="ENOTSUP",
     ),
     Intended(
@@ -108,8 +119,8 @@ TABLE = (
         may_do_less=True,
     ),
     Intended(
-        "A call that fails for two reasons may report the other one than Linux does, if `chattr`, a long name, `..` or a final"
-        " slash is involved.",
+        "A call that fails for two reasons may report the other one than Linux does, if `chattr`, a long name, a broken link,"
+        " `..` or a final slash is involved.",
         f"{LIBRARIES} daos fsspec mount",
         f"rename rmdir unlink remove remove_tree link mkdir makedirs symlink {MAKING_IN_FSSPEC}",
         lambda case: case.is_protected or case.is_roundabout,
@@ -177,10 +188,11 @@ TABLE = (
         lambda case: {"*", "?"} & set(case.call.path) and not os.path.lexists(case.path.rstrip("/")),
     ),
     Intended(
-        "fsspec's `pipe_file`, `put_file` and `cp_file` replace a file whole. Its open files keep the old bytes.",
+        "fsspec's `pipe_file`, `put_file` and `cp_file` replace a file whole."
+        " Its open files keep the old bytes, and its folder gets a new time.",
         "fsspec",
         "write_file put_file copy",
-        lambda case: case.is_open,
+        lambda case: case.is_open or case.is_in_old_folder,
     ),
 )
 
