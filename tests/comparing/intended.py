@@ -37,6 +37,11 @@ class Case:
         return "+" not in self.open_mode and (self.call.name == "read") != (self.open_mode == "r")
 
     @property
+    def moves_link_onto_target(self) -> bool:
+        is_link = self.call.name == "move" and os.path.islink(self.path) and os.path.isfile(self.path)
+        return is_link and os.path.realpath(self.path) == os.path.realpath(self.new_path)
+
+    @property
     def is_protected(self) -> bool:
         paths = (self.path.rstrip("/"), self.new_path)
         return any(map(has_flag, (*paths, *map(os.path.dirname, paths))))
@@ -148,10 +153,10 @@ TABLE = (
         lambda case: case.breaks_open_mode,
     ),
     Intended(
-        "`daos filesystem` refuses an argument that is not UTF-8. Its recursive commands handle such names.",
+        "`daos filesystem` refuses to replace a file by a link to it. It takes only UTF-8 in arguments, but any name in a tree.",
         "daos",
         "write_file append_file read_file mkdir makedirs list remove remove_tree move lstat",
-        lambda case: any("\udc80" <= letter <= "\udcff" for path in case.call.paths for letter in path),
+        lambda case: case.moves_link_onto_target or any("\udc80" <= letter <= "\udcff" for letter in "".join(case.call.paths)),
     ),
     Intended(
         "fsspec's `rm` and `rm_file` remove an empty folder, also without `recursive`.",
