@@ -19,6 +19,7 @@ folders above the file. `read_file` is fsspec's `cat_file`, `read_many` its `cat
 import argparse
 import itertools
 import json
+import os
 import re
 import statistics
 import sys
@@ -65,7 +66,7 @@ class Case:
     before: Sequence[Call] = ()
     each: Callable[[int], Sequence[Call]] = lambda _: ()
     mode: str = ""
-    repetitions: int = 200
+    repetitions: int = 1000
     is_large: bool = False
     # Figures are those of one file.
     files: int = 1
@@ -95,7 +96,7 @@ def data_cases(size: str, length: int) -> Iterator[Case]:
             f"{name}, {size}", lambda number: [call(number)], before, mode=mode, repetitions=repetitions, is_large=length >= MIB
         )
 
-    repetitions, filled = min(200, 64 * MIB // length), Call("write_file", path="file", length=length)
+    repetitions, filled = min(1000, 64 * MIB // length), Call("write_file", path="file", length=length)
     yield case("write_file, new", lambda number: replace(filled, path=str(number)))
     yield case("write_file, replacing", lambda _: filled, filled)
     yield case("read_file", lambda _: Call("read_file", path="file"), filled)
@@ -128,7 +129,7 @@ def cases() -> Iterator[Case]:
         read = Call("read_file", path="d/" * (depth - 1) + "file")
         name, before = f"read_file, 10 KB, d = {depth}", [*folders, replace(read, name="write_file", length=10_000)]
         yield Case(name, _always(read), before, fsspec_requests_max=depth + 3)
-    for count, repetitions in ((10, 100), (1000, 3)):
+    for count, repetitions in ((10, 300), (1000, 5)):
         files = [Call("write_file", path=str(number), length=10_000) for number in range(count)]
         yield Case(f"list, {count:,} names", _always(Call("list", path=".")), files, repetitions=repetitions)
     many = _always(Call("read_many", path=".", length=len(files)))
@@ -142,6 +143,12 @@ def _always(call: Call) -> Callable[[int], list[Call]]:
 class Meter:
     def __init__(self, stack: ExitStack, programs: Path) -> None:
         self.rig = Rig(stack, programs, "local", targets=1)
+        self.rig.populate("blocks")
+        # Client and engine both poll, so a call costs much more while they share a processor.
+        first, *others = sorted(os.sched_getaffinity(0))
+        for thread in Path(f"/proc/{self.rig.engines[0]}/task").iterdir():
+            os.sched_setaffinity(int(thread.name), [first])
+        os.sched_setaffinity(0, others or [first])
         self.launcher = Launcher(self.rig.system, self.rig.folder / "adapters")
         # Reading the metrics may count too.
         self.own_requests = -self.requests() + self.requests()

@@ -126,10 +126,7 @@ class Rig:
         if isinstance(self.system, Cluster):
             self.system.wait_for_copies("tank", CLUSTERS[way][1])
         else:
-            # The first write to a page of a tmpfs costs more than all else.
-            for path in self.system.folder.glob("pools/*/*/*"):
-                with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
-                    pages.madvise(MADV_POPULATE_WRITE)
+            self.populate("pools/*/*/*")
         environment = self.system.environment if way == "local" else self.system.afar()
         self.environment = {**environment, "PYTHONPATH": str(self.folder), "LD_LIBRARY_PATH": str(self.folder)}
         self.engines = list(map(int, self.system.run("pgrep", "--full", f"^daos_engine .*{self.folder}").stdout.split()))
@@ -137,6 +134,12 @@ class Rig:
         (self.folder / "libdaos.so.2").symlink_to(programs / LIBRARY)
         headers = REPOSITORY / "client/capi/include"
         self.system.run("cc", "-O2", "-I", headers, WORKER.with_suffix(".c"), "-o", self.folder / "c", programs / LIBRARY)
+
+    def populate(self, pattern: str) -> None:
+        """Gives these files of the engine all their pages. The first write to a page of a tmpfs costs more than all else."""
+        for path in self.system.folder.glob(pattern):
+            with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+                pages.madvise(MADV_POPULATE_WRITE)
 
     def _start_engine(self, stack: ExitStack, way: str, targets: int) -> System:
         node = Configured(self.folder)

@@ -476,3 +476,15 @@ asyncio.run(asyncio.wait_for(main(), 60))"""
     environment = {**home.engine.environment, "PYTHONPATH": str(python_site)}
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda _: home.engine.run(sys.executable, "-c", program, env=environment), range(runs)))
+
+
+@pytest.mark.parametrize("mode", ["wb", "ab"])
+def test_large_and_small_writes_keep_their_order(fs, top, mode):
+    source = random.Random(0).randbytes(5 << 20)
+    pieces = [b"head", memoryview(source)[3 : 2 << 20], b"middle", bytearray(source), source[: 1 << 20], b"tail"]
+    with fs.open(f"{top}/file", mode) as file:
+        assert [file.write(piece) for piece in pieces] == list(map(len, pieces))
+        assert file.tell() == sum(map(len, pieces))
+    assert fs.cat_file(f"{top}/file") == b"".join(pieces)
+    with pytest.raises(ValueError):
+        file.write(source)

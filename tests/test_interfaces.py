@@ -35,6 +35,25 @@ STORIES = {
         Call("chattr", path="c", mode="i"),
         Call("rename", path="c", to="b"),
     ],
+    "a folder that another caller has moved is renamed": [
+        Call("mkdir", path="d"),
+        Call("mkdir", path="d/d"),
+        Call("rename", caller=1, path="d/d", to="a"),
+        Call("rename", path="a", to="d/b"),
+    ],
+    "a write follows a chosen time at once": [
+        Call("open", path="a", mode="w"),
+        Call("write", offset=70_000, length=10),
+        Call("utime", caller=1, path="a", value=7),
+        Call("write", offset=70_000, length=10),
+    ],
+    "an append-only file is touched": [
+        Call("write_file", path="a", length=10),
+        Call("chattr", path="a", mode="a"),
+        Call("touch", path="a"),
+    ],
+    "parents are made through a loop": [Call("symlink", target="a", path="a"), Call("makedirs", path="a/b")],
+    "a file is copied onto itself": [Call("write_file", path="a", length=10), Call("copy", path="a", to="b/../a")],
     "two callers append to one file": [
         Call("open", path="log", mode="a"),
         Call("open", caller=1, slot=1, path="log", mode="a"),

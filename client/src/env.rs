@@ -337,7 +337,7 @@ pub struct Tasks {
 #[derive(Default)]
 struct Slots {
     /// Wakers stay with their slot: a task that takes a used one costs no allocation for it.
-    slots: Vec<(Option<Task>, Waker)>,
+    slots: Vec<(Option<Task>, Arc<TaskWaker>)>,
     free: Vec<usize>,
 }
 
@@ -352,6 +352,8 @@ struct Ready {
 struct TaskWaker {
     ready: Arc<Ready>,
     slot: usize,
+    /// A task that waits for many replies runs once for all that have come.
+    is_queued: AtomicBool,
 }
 
 impl Wake for TaskWaker {
@@ -360,7 +362,9 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.ready.push(self.slot);
+        if !self.is_queued.swap(true, Ordering::AcqRel) {
+            self.ready.push(self.slot);
+        }
     }
 }
 
@@ -426,7 +430,9 @@ impl Slots {
     #[inline]
     fn take(&mut self, slot: usize) -> Option<(Task, Waker)> {
         let (task, waker) = self.slots.get_mut(slot)?;
-        Some((task.take()?, waker.clone()))
+        // An exchange, so that the task sees what was done before each wake that has found it queued.
+        waker.is_queued.swap(false, Ordering::AcqRel);
+        Some((task.take()?, Waker::from(waker.clone())))
     }
 }
 
@@ -437,13 +443,13 @@ impl Spawn for Tasks {
             Some(slot) => slot,
             None => {
                 let slot = tasks.slots.len();
-                let waker = Waker::from(Arc::new(TaskWaker { ready: self.ready.clone(), slot }));
-                tasks.slots.push((None, waker));
+                let waker = TaskWaker { ready: self.ready.clone(), slot, is_queued: AtomicBool::new(false) };
+                tasks.slots.push((None, Arc::new(waker)));
                 slot
             }
         };
         tasks.slots[slot].0 = Some(Box::pin(task));
-        self.ready.push(slot);
+        tasks.slots[slot].1.wake_by_ref();
     }
 
     fn yield_now(&self) -> impl Future<Output = ()> + 'static {
@@ -621,5 +627,33 @@ impl Env for ClientEnv {
 
     fn core(&self) -> CoreId {
         CoreId(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+
+    /// A listing polled all of its 500 requests for each reply.
+    #[test]
+    fn a_task_runs_once_for_many_wakes() {
+        let (tasks, polls) = (Tasks::default(), Rc::new(Cell::new(0)));
+        let counted = polls.clone();
+        let task = poll_fn(move |context| {
+            counted.update(|polls| polls + 1);
+            (0..100).for_each(|_| context.waker().wake_by_ref());
+            if counted.get() < 3 { Poll::Pending } else { Poll::Ready(()) }
+        });
+        tasks.spawn(Class::Foreground, "woken", task);
+        for round in 1..=3 {
+            tasks.run_ready();
+            assert_eq!(polls.get(), round);
+        }
+        // Its slot is still queued.
+        let next = polls.clone();
+        tasks.spawn(Class::Foreground, "next", async move { next.set(0) });
+        assert_eq!((tasks.run_ready(), polls.get()), (1, 0));
     }
 }

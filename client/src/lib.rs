@@ -54,6 +54,7 @@ mod key;
 pub mod mounter;
 mod node_keys;
 mod objects;
+mod pool;
 mod quotas;
 pub mod s3;
 mod settings;
@@ -71,7 +72,7 @@ pub mod writers;
 // It only selects features.
 use daos_features as _;
 
-pub use client::{Client, FabricChoice, Pool, random_uuid};
+pub use client::{Client, FabricChoice, random_uuid};
 pub use container::{At, Container};
 pub use daos_dsm::fault_domains::FaultDomains;
 pub use data_threads::DataThreads;
@@ -81,6 +82,7 @@ pub use event::{Event, EventQueue};
 pub use folding::Folding;
 pub use health::{EngineLoad, PoolHealth};
 pub use objects::{Array, Document, Kv, VALUE_BYTES_MAX};
+pub use pool::Pool;
 pub use settings::{client_config, set_warning_handler};
 pub use short_id::{ShortId, class_number, class_of_number, parse_object_id};
 pub use system::{PROTOCOL, Rank, RankTarget, System};

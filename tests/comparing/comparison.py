@@ -101,8 +101,8 @@ class Comparison:
     def _is_defined(self, call: Call) -> bool:
         if call.name in ON_OPEN_FILES:
             return call.slot in self.open_files and self.open_files[call.slot][0] == call.caller
-        # Local file systems disagree on what `chattr` means for a file that is open. Its time is exact only after its close.
-        return all(map(self._stays_inside, call.paths)) and not (call.name in ("chattr", "utime") and self._case(call).is_open)
+        # Local file systems disagree on what `chattr` means for a file that is open.
+        return all(map(self._stays_inside, call.paths)) and not (call.name == "chattr" and self._case(call).is_open)
 
     def _stays_inside(self, path: str) -> bool:
         """Links and `..` must not lead a call out of the folder of its sequence."""

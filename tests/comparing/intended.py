@@ -132,13 +132,6 @@ TABLE = (
         may_fail_otherwise=True,
     ),
     Intended(
-        "Rust's `remove_tree` takes only folders, as `shutil.rmtree` does. For a file or link it fails with `ENOTDIR`.",
-        "rust",
-        "remove_tree",
-        lambda case: os.path.isfile(case.path) or os.path.islink(case.path.rstrip("/")),
-        errors="ENOTDIR",
-    ),
-    Intended(
         "As in the original DAOS, C fails with `EINVAL` if it opens a folder as a file, or moves a file onto a folder."
         " So does `dfs_open` of a link.",
         "dfs dfs_sys",
@@ -171,6 +164,13 @@ TABLE = (
         "fsspec",
         "move",
         instead="move_without_copying",
+    ),
+    Intended(
+        'fsspec\'s `mode="create"` refuses a broken link, as `open` with `x` does.',
+        "fsspec",
+        "create_file",
+        lambda case: os.path.islink(case.new_path) and not os.path.exists(case.new_path),
+        errors="EEXIST",
     ),
     Intended(
         "If the parent of a new file is a file, fsspec raises `NotADirectoryError` instead of `FileExistsError`.",

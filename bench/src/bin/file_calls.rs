@@ -147,7 +147,11 @@ impl Adapter<'_> {
             "makedirs" => _ = fs.mkdir_all(path, new(request.permissions(0, 0o777))).await?,
             "rmdir" => fs.rmdir(path).await?,
             "unlink" => fs.unlink(path).await?,
-            "remove_tree" => _ = fs.remove_tree(path).await?,
+            // As `rm -r`. Like `shutil.rmtree`, `remove_tree` takes only folders.
+            "remove_tree" => match fs.remove_tree(path).await {
+                Err(FsError::NotADirectory(_)) => fs.unlink(path).await?,
+                removed => _ = removed?,
+            },
             "rename" => fs.rename(path, &request.texts[1]).await?,
             "symlink" => fs.symlink(path, &request.texts[1], new(0o777)).await?,
             "readlink" => return Ok(fs.readlink(path).await?.into()),

@@ -220,7 +220,11 @@ unsafe extern "C" fn dfs_lookup(
         Ok(async move |world: Rc<World>| {
             let mount = world.get::<Mount>(mount)?;
             let path = mount.path(&path)?;
-            let found = mount.fs.open_any(&path, flags & libc::O_NOFOLLOW == 0).await?;
+            let follows = flags & libc::O_NOFOLLOW == 0;
+            let found = match answer.stat.is_wanted() {
+                true => mount.fs.open_any(&path, follows).await?,
+                false => mount.fs.open_and_peek(&path, follows).await?,
+            };
             let link = match found.0 {
                 Opened::Symlink => {
                     let Place { folder, name, .. } = Place::within(&mount, &path).await?;
@@ -271,6 +275,7 @@ unsafe extern "C" fn dfs_lookup_rel(
 }
 
 /// What `dfs_open` opens or makes.
+#[derive(Clone)]
 struct Wanted {
     /// `None`: whatever is there, or else a new file.
     file_type: Option<FileType>,
@@ -278,6 +283,8 @@ struct Wanted {
     flags: c_int,
     /// Of a link.
     target: Vec<u8>,
+    /// A link is refused with `ELOOP`, for the caller to follow it.
+    follows: bool,
 }
 
 impl Wanted {
@@ -302,7 +309,7 @@ impl Wanted {
         let makes_link = file_type == Some(FileType::Symlink) && flags & libc::O_CREAT != 0;
         // SAFETY: the caller says so.
         let target = if makes_link { unsafe { memory::bytes(target) }? } else { Vec::new() };
-        Ok(Self { file_type, attributes: requested(mode, options), flags, target })
+        Ok(Self { file_type, attributes: requested(mode, options), flags, target, follows: false })
     }
 
     /// Opens it under a name, and gives it to the caller.
@@ -364,6 +371,9 @@ impl Wanted {
 
     /// Applies type and flags to what was there already. Its size may be more than its inode says.
     async fn take(&self, found: Found) -> Result<Found, Fault> {
+        if self.follows && found.1.file_type == FileType::Symlink {
+            return Err(Fault::Posix(libc::ELOOP));
+        }
         if self.file_type.is_some_and(|wanted| found.1.file_type != wanted) {
             return Err(Fault::INVAL);
         }
@@ -421,7 +431,15 @@ unsafe extern "C" fn dfs_sys_open(
             flags & libc::O_NOFOLLOW == 0 && !is_only_new && wanted.file_type != Some(FileType::Symlink);
         Ok(async move |world: Rc<World>| {
             let makes_file = flags & libc::O_CREAT != 0 && wanted.file_type != Some(FileType::Directory);
-            match Place::of_path(&world, mount, &path).await?.followed_to_make(follows, makes_file).await? {
+            let (wanted, place) = (Wanted { follows, ..wanted }, Place::of_path(&world, mount, &path).await?);
+            // Few names are links, and the open tells that without a further request.
+            if let Place { folder, name: Some(name), has_slash: false } = &place {
+                match wanted.clone().keep(&world, (folder.clone(), name.clone()), &answer).await {
+                    Err(Fault::Posix(libc::ELOOP)) => {}
+                    kept => return kept,
+                }
+            }
+            match place.followed_to_make(follows, makes_file).await? {
                 Place { folder, name: Some(name), .. } => wanted.keep(&world, (folder, name), &answer).await,
                 _ if is_only_new => Err(Fault::EXIST),
                 _ if wanted.file_type.is_some_and(|wanted| wanted != FileType::Directory) => {

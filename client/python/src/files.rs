@@ -4,7 +4,7 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt, rc::Rc};
 
 use daos::{
     Anchor, ClientEnv, DaosError, Fs, FsError, IoBuffer, Objects,
-    fs::{Changes, FileType, Inode, OpenFlags, Replace, SetAttributes, Timestamp},
+    fs::{Changes, FileType, Inode, OpenFlags, RenameMode, Replace, SetAttributes, Timestamp},
     own_attributes,
 };
 use pyo3::{
@@ -229,9 +229,15 @@ impl Mount {
         self.act(py, move |fs, _| async move { fs.unlink(&path.0).await })
     }
 
-    /// Gives something another name. What has that name is replaced.
-    fn rename(&self, py: Python<'_>, source: Path, target: Path) -> PyResult<Py<PyAny>> {
-        self.act(py, move |fs, _| async move { fs.rename(&source.0, &target.0).await })
+    /// Gives something another name. What has that name is replaced. A timed container can refuse that instead, with `replace=False`.
+    #[pyo3(signature = (source, target, *, replace = true))]
+    fn rename(&self, py: Python<'_>, source: Path, target: Path, replace: bool) -> PyResult<Py<PyAny>> {
+        self.act(py, move |fs, _| async move {
+            match replace {
+                true => fs.rename(&source.0, &target.0).await,
+                false => fs.rename_with(&source.0, &target.0, RenameMode::NoReplace).await,
+            }
+        })
     }
 
     /// Makes a link that leads to `target`.

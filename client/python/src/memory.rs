@@ -103,8 +103,8 @@ impl Mapped {
 /// Fewer bytes are copied, which costs no more than sharing them.
 const SHARED_BYTES_MIN: usize = 64 << 10;
 
-/// Bytes of whatever lies in one piece: `bytes`, `bytearray`, `memoryview`, an array of numpy. Only `bytes` cannot change meanwhile,
-/// so all others are copied once.
+/// Bytes of whatever lies in one piece: `bytes`, `bytearray`, `memoryview`, an array of numpy. Only `bytes` and views of them cannot
+/// change meanwhile, so all others are copied once.
 pub struct Data(pub IoBuffer);
 
 impl<'py> FromPyObject<'_, 'py> for Data {
@@ -133,6 +133,15 @@ impl<'py> FromPyObject<'_, 'py> for Data {
         if !view.is_c_contiguous() {
             return Err(PyValueError::new_err(
                 "the bytes do not lie in one piece: copy them first, as numpy.ascontiguousarray does",
+            ));
+        }
+        if view.len_bytes() >= SHARED_BYTES_MIN
+            && let Ok(memory) = object.cast::<PyMemoryView>()
+            && let Ok(whole) = memory.getattr(pyo3::intern!(object.py(), "obj"))?.cast_into_exact::<PyBytes>()
+        {
+            let start = view.buf_ptr().addr() - whole.as_bytes().as_ptr().addr();
+            return Ok(Self(
+                Bytes::from_owner(PyBackedBytes::from(whole)).slice(start..start + view.len_bytes()).into(),
             ));
         }
         let mut copy = IoBuffer::for_overwrite(view.len_bytes());

@@ -213,6 +213,13 @@ def test_a_draft_outlives_its_checkpoints(where):
     assert load(Checkpoints(where), "last") == [b"data"]
 
 
+def test_a_joined_process_cannot_commit(where):
+    with Checkpoints(where) as checkpoints:
+        with pytest.raises(RuntimeError, match="has begun"):
+            Draft.join(checkpoints.begin("last").ticket).commit()
+        assert checkpoints.names() == []
+
+
 def test_a_late_process_cannot_write_to_an_abandoned_draft(where):
     with Checkpoints(where) as checkpoints:
         late = Draft.join(checkpoints.begin("first").ticket)

@@ -10,7 +10,7 @@ use std::{
 
 use daos_types::ObjectId;
 
-use crate::{Changes, Fs, FsError, Inode, Kind, error::shown};
+use crate::{Changes, Fs, FsError, Inode, Kind, Timestamp, error::shown};
 
 const SYNC: u32 = 0x8;
 const IMMUTABLE: u32 = 0x10;
@@ -33,7 +33,7 @@ pub(crate) fn inherited(folder: u32, kind: Kind) -> u32 {
 /// What a call does to a file or folder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It appends bytes, or adds a name.
+    /// It appends bytes, adds a name, or sets the times to the present.
     Add,
     /// Any other change.
     Change,
@@ -41,9 +41,12 @@ pub(crate) enum Access {
 
 impl Access {
     /// What a change of attributes amounts to. `None`: no flag forbids it.
-    pub(crate) fn of(changes: &Changes) -> Option<Self> {
+    pub(crate) fn of(changes: &Changes, now: Timestamp) -> Option<Self> {
         let free = Changes { file_flags: changes.file_flags, counted: changes.counted, ..Changes::default() };
-        (!changes.is_access && *changes != free).then_some(Self::Change)
+        // As `touch` does, which Linux allows for an append-only file.
+        let present = changes.modified.filter(|time| time.seconds.abs_diff(now.seconds) <= 1);
+        let is_touch = *changes == Changes { accessed: present, modified: present, ..free.clone() };
+        (!changes.is_access && *changes != free).then_some(if is_touch { Self::Add } else { Self::Change })
     }
 }
 

@@ -11,7 +11,6 @@ use crate::{
     attributes::{flags::Access, xattrs},
     directory::path::check_name,
     error::shown,
-    file::WHOLE_FILE_BYTES_MAX,
     format::{
         folder::OWN_DKEY,
         inode::{AKEYS, ALL, akeys_without_data},
@@ -241,25 +240,16 @@ impl<T: Store> Directory<T> {
         }
     }
 
-    /// The bytes of a file of at most [`WHOLE_FILE_BYTES_MAX`]: one request if it is small.
+    /// The bytes of a file of at most 1 GiB: one request if it is small.
     #[boxed]
     pub async fn read_file(&self, name: &[u8]) -> Result<Vec<u8>, FsError> {
-        let (inode, mut data, file) = self.open_and_read(name).await?;
+        let (inode, first, _) = opened::read_entry(self, name, AKEYS).await?;
         match inode.file_type {
-            FileType::Directory => return Err(FsError::IsADirectory(shown(name))),
-            FileType::Symlink => return Err(FsError::Invalid(format!("{}: a symbolic link", shown(name)))),
-            FileType::File => {}
+            FileType::Directory => Err(FsError::IsADirectory(shown(name))),
+            FileType::Symlink => Err(FsError::Invalid(format!("{}: a symbolic link", shown(name)))),
+            FileType::File if inode.size <= first.len() as u64 => Ok(first),
+            FileType::File => self.open(name).await?.read_whole(name).await,
         }
-        if inode.size > WHOLE_FILE_BYTES_MAX {
-            return Err(FsError::TooLarge(format!("{}, to be read as a whole", shown(name))));
-        }
-        let Some(file) = file else { return Ok(data) };
-        let rest = daos_xstream::IoBuffer::for_overwrite(inode.size as usize - data.len());
-        let (rest, read) = file.read_chunk(data.len() as u64, rest).await;
-        read?;
-        data.extend_from_slice(rest.as_slice());
-        file.close().await?;
-        Ok(data)
     }
 
     /// Removes a file or link. Who has the file open works on in it. In a transactional container that ends with this call.

@@ -63,15 +63,33 @@ impl<T: Store> Fs<T> {
         path: impl AsRef<[u8]>,
         follow: bool,
     ) -> Result<(Opened<T>, Inode), FsError> {
+        self.open_path(path.as_ref(), follow, Some(self.0.targets.moment())).await
+    }
+
+    /// The same with attributes as [`peek`](Directory::peek) returns them, which saves a request for a directory or a file being written.
+    #[boxed]
+    pub async fn open_and_peek(&self, path: &[u8], follow: bool) -> Result<(Opened<T>, Inode), FsError> {
+        self.open_path(path, follow, None).await
+    }
+
+    /// The attributes are exact if the moment is given at which the caller has `asked`.
+    async fn open_path(
+        &self,
+        path: &[u8],
+        follow: bool,
+        asked: Option<Time>,
+    ) -> Result<(Opened<T>, Inode), FsError> {
         let last = if follow { Last::Follow } else { Last::Keep };
-        let asked = self.0.targets.moment();
-        let walked = walk_to_open(self.root(), path.as_ref(), last).await?;
+        let walked = walk_to_open(self.root(), path, last).await?;
         let Some(name) = walked.name else {
             let inode = walked.parent.own_inode().await?;
             return Ok((Opened::Directory(walked.parent), inode));
         };
-        let inode = walked.found.ok_or_else(|| FsError::NotFound(shown(&name)))?;
-        open_as(&walked.parent, &name, (inode, walked.file), asked).await
+        let looked = (walked.found.ok_or_else(|| FsError::NotFound(shown(&name)))?, walked.file);
+        match asked {
+            Some(asked) => open_as(&walked.parent, &name, looked, asked).await,
+            None => open_looked(&walked.parent, &name, looked).await,
+        }
     }
 
     /// Opens the file that another process has open.

@@ -53,7 +53,9 @@ impl<T: Store> Fs<T> {
                         Err(FsError::NotADirectory(_) | FsError::Exists(_)) => {
                             way = match self.open_directory(&path[..end]).await {
                                 // It leads to no directory.
-                                Err(error @ FsError::NotADirectory(_)) if !is_last => return Err(error),
+                                Err(error @ (FsError::NotADirectory(_) | FsError::Loop(_))) if !is_last => {
+                                    return Err(error);
+                                }
                                 Err(error) if error.is_absence() => {
                                     return Err(FsError::Exists(shown(name)));
                                 }

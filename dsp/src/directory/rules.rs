@@ -9,7 +9,7 @@ use daos_xstream::{Time, boxed};
 
 use super::Directory;
 use crate::{
-    Changes, FileType, FsError, Inode, Kind, NewEntry,
+    Changes, FileType, FsError, Inode, Kind, NewEntry, Timestamp,
     attributes::{acl, flags::Access, xattrs},
     format::{inode::WITH_XATTRS, stored::Stored},
     fs::{Shared, Store},
@@ -34,7 +34,7 @@ pub(crate) type KnownRules = Rc<RefCell<Option<Rules>>>;
 impl<T: Store> Shared<T> {
     /// Refuses a change of attributes that the flags of `inode` forbid.
     pub(crate) fn admit_change(&self, inode: &Inode, changes: &Changes, name: &[u8]) -> Result<(), FsError> {
-        if let Some(access) = Access::of(changes) {
+        if let Some(access) = Access::of(changes, Timestamp::from_nanoseconds(self.now())) {
             self.protection.check((inode.object, inode.file_flags()), access, name)?;
         }
         if let Some(flags) = changes.file_flags {

@@ -3,9 +3,10 @@
 use daos_dsr::client::{DsrError, Extent, ExtentKind, ReadOutcome};
 use daos_xstream::{IoBuffer, both, boxed};
 
-use super::{Content, FILE_BYTES_MAX, File, OpenFile};
+use super::{Content, FILE_BYTES_MAX, File, OpenFile, WHOLE_FILE_BYTES_MAX};
 use crate::{
     FsError,
+    error::shown,
     format::inode::{AKEYS, akeys_without_data},
     fs::{Shared, Store},
 };
@@ -72,6 +73,29 @@ impl<T: Store> File<T> {
             }
             seen => (room, seen.map(|seen| seen.within)),
         }
+    }
+
+    /// Reads all its bytes, and closes it. The size and the first block are those of one moment.
+    #[boxed]
+    pub(crate) async fn read_whole(self, name: &[u8]) -> Result<Vec<u8>, FsError> {
+        let read = async {
+            let content = match self.0.promise().filter(|promise| promise.has_first) {
+                Some(promise) => Content::of(&promise.entry, true),
+                None => self.0.content_now(self.0.shared.read_epoch(), AKEYS).await?,
+            };
+            let (size, mut data) = (self.0.exact_size(&content).await?, content.first);
+            if size > WHOLE_FILE_BYTES_MAX {
+                return Err(FsError::TooLarge(format!("{}, to be read as a whole", shown(name))));
+            }
+            data.resize(size.min(self.0.first_block()) as usize, 0);
+            if size > data.len() as u64 {
+                let rest = self.read_bytes(data.len() as u64, size as usize - data.len()).await?;
+                data.extend_from_slice(&rest);
+            }
+            Ok(data)
+        };
+        let (read, closed) = (read.await, self.close().await);
+        read.and_then(|data| closed.map(|()| data))
     }
 
     /// Fills the buffer from `offset`, a place beyond the first block that the caller knows to lie within the file.

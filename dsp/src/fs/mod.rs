@@ -408,10 +408,9 @@ impl<T: Store> Fs<T> {
         parent.create(&name, attributes).await
     }
 
-    /// The bytes of a file: one request beyond the path if it is small.
+    /// The bytes of a file of at most 1 GiB.
     pub async fn read_file(&self, path: impl AsRef<[u8]>) -> Result<Vec<u8>, FsError> {
-        let (parent, name, _) = self.walk(path.as_ref(), Last::Follow).await?.existing()?;
-        parent.read_file(&name).await
+        self.open(&path).await?.read_whole(path.as_ref()).await
     }
 
     /// Makes a directory.

@@ -1,14 +1,16 @@
 //! Changes the attributes of an entry, and the size of its file, in one transaction.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use bumpalo::Bump;
 use daos_dsr::client::{ARRAY_BYTES_MAX, Array, Change, Document};
 use daos_types::{Epoch, ObjectId};
+use daos_xstream::boxed;
 
 use crate::{
     Changes, FileType, FsError,
     directory::{Place, entry::Read},
+    file::state::Phase,
     format::{
         folder::{OWN_DKEY, Touch, alive},
         inode::{ALL, akeys_without_data, records_of},
@@ -21,6 +23,8 @@ use crate::{
 
 /// A time of modification that is so close to the time of its call stands for the present.
 const PRESENT_NS: u64 = 1_000_000_000;
+/// After this time all engines are in a later tick, although their clocks differ.
+const LATER_TICK: Duration = Duration::from_millis(200);
 
 /// Changes attributes of the inode that a place leads to, the size of a file among them, at the time `now`.
 pub(crate) async fn change<T: Store>(
@@ -124,20 +128,35 @@ pub(crate) async fn change_known<T: Store>(
                     open.remembered.note_written(is_cut.then(|| entry.after(&written.records())).flatten());
                     changes.modified.inspect(|_| open.is_unchanged());
                 }
+                let is_chosen = after.is_being_written() && after.modified.abs_diff(now) > PRESENT_NS;
                 // The cut counts as the newest write of a marked file, so a chosen time is set again after it.
-                if after.is_being_written()
-                    && changes.size.is_some()
-                    && after.modified.abs_diff(now) > PRESENT_NS
-                {
+                if is_chosen && changes.size.is_some() {
                     let time = Changes { modified: changes.modified, ..Changes::default() };
                     return Box::pin(change(shared, place, Some(after.object), &time, now))
                         .await
                         .map(|()| None);
+                }
+                if is_chosen && changes.modified.is_some() {
+                    let_later_writes_show(shared, after.object).await;
                 }
                 return Ok((is_known && is_remembered).then(|| entry.after(&written.records())).flatten());
             }
             Err(error) if is_outdated(&error) => attempts.note_refusal(&place.dkey, &transaction, &error)?,
             Err(error) => return Err(error.into()),
         }
+    }
+}
+
+/// The array of a marked file knows the time of a write only by its tick, so a time that was chosen in that tick would hide the write.
+/// If the mark goes, the next write stores its own time. Otherwise this waits for a later tick.
+#[boxed]
+async fn let_later_writes_show<T: Store>(shared: &Shared<T>, file: ObjectId) {
+    let is_unmarked = match shared.opened(file).filter(|open| open.state.holds_mark()) {
+        // The close reports a failure.
+        Some(open) => open.store_size(true).await.is_ok() && open.state.phase() == Phase::Clean,
+        None => false,
+    };
+    if !is_unmarked {
+        shared.targets.sleep(LATER_TICK).await;
     }
 }

@@ -285,8 +285,8 @@ impl<T: Store> Fs<T> {
         loop {
             // Before the paths are followed: a move of a directory after that is noticed.
             let count = moves(&self.0).await?;
-            let from = walk(self.root(), from.as_ref(), Last::Entry).await?;
-            let to = walk(self.root(), to.as_ref(), Last::Entry).await?;
+            let from = walk(self.root(), from.as_ref(), Last::Name).await?;
+            let to = walk(self.root(), to.as_ref(), Last::Name).await?;
             let (Some(from_name), Some(to_name)) = (&from.name, &to.name) else {
                 return Err(FsError::Busy("the root directory, \".\" or \"..\"".to_owned()));
             };

@@ -5,6 +5,7 @@ use std::{
     collections::BTreeSet,
     ops::{Deref, Range},
     rc::Rc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -532,6 +533,11 @@ impl<E: Env> TargetObjects for Container<E> {
 
     fn moment(&self) -> Time {
         self.objects.env().clock().recent()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        let clock = self.objects.env().clock();
+        clock.sleep_until(clock.now() + time).await;
     }
 
     fn is_before(&self, until: Time) -> bool {

@@ -1,6 +1,6 @@
 //! What DSR needs of the layer below: objects of single targets, reached by (map ordinal, object ID).
 
-use std::{future::Future, ops::Range, rc::Rc};
+use std::{future::Future, ops::Range, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use daos_dsm::{
@@ -432,6 +432,12 @@ pub trait TargetObjects: Clone + 'static {
     #[doc(hidden)]
     fn moment(&self) -> Time {
         Time(0)
+    }
+
+    /// Waits by that clock.
+    #[doc(hidden)]
+    fn sleep(&self, _time: Duration) -> impl Future<Output = ()> {
+        async {}
     }
 
     /// Whether a promise of [`open_entry`](Self::open_entry) that ends at `until` still holds.

@@ -15,6 +15,7 @@ use crate::{
         answers::{
             Outcome, Reply, {self},
         },
+        callers,
         nodes::{Access, Entry, SNAPSHOTS},
         tree::Tree,
     },
@@ -29,7 +30,14 @@ pub async fn lookup(tree: &Tree, call: &Call) -> Outcome {
         return Box::pin(lookup_past(tree, call.node(), name)).await;
     }
     let parent = tree.nodes.get(call.node())?;
-    let (found, until) = parent.view.fs.lookup(&parent.node(), name).await?;
+    let (mut found, mut until) = parent.view.fs.lookup(&parent.node(), name).await?;
+    if let Some(moved) = found.as_ref().and_then(|(node, _)| tree.nodes.moved_folder(&parent, node)) {
+        // The kernel moves a folder's old name here under a lock that a rename holds already. That rename would fail with ESTALE.
+        if Box::pin(callers::is_renaming(tree.env.clock(), call.header().pid)).await {
+            tree.nodes.retire(&moved);
+        }
+        (found, until) = parent.view.fs.lookup(&parent.node(), name).await?;
+    }
     let Some((node, seen)) = found else {
         let valid = answers::believed(tree, &parent, until);
         return Ok(Reply::of(&answers::entry_out(0, valid, AttrOut::default())));

@@ -4,7 +4,9 @@ use std::{fs, process, sync::LazyLock, time::Duration};
 
 use daos::ClientClock;
 use daos_xstream::Clock;
-use linux_raw_sys::general::{__NR_open_by_handle_at, __NR_pwritev2, CAP_DAC_READ_SEARCH};
+use linux_raw_sys::general::{
+    __NR_open_by_handle_at, __NR_pwritev2, __NR_renameat, __NR_renameat2, CAP_DAC_READ_SEARCH,
+};
 use signal_hook::consts::{SIGCHLD, SIGCONT, SIGKILL, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH};
 
 /// Signals whose default action leaves the process alive.
@@ -55,6 +57,17 @@ pub async fn naming(clock: &ClientClock, thread: u32) -> Naming {
         Some(_) => Naming::Path,
         None => Naming::Unknown,
     }
+}
+
+/// Whether a thread is known to wait in a rename.
+pub async fn is_renaming(clock: &ClientClock, thread: u32) -> bool {
+    const RENAMES: &[u32] = &[
+        #[cfg(target_arch = "x86_64")]
+        linux_raw_sys::general::__NR_rename,
+        __NR_renameat,
+        __NR_renameat2,
+    ];
+    system_call(clock, thread).await.is_some_and(|(number, _)| RENAMES.contains(&number))
 }
 
 /// The `RWF_*` flags of the `pwritev2` in which a thread waits, if that call writes to the inode `ino`.

@@ -3,6 +3,7 @@
 import errno
 import io
 import os
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -10,6 +11,8 @@ from daos._places import Writing
 
 # What a file that is also read keeps in memory. It is filled again after each jump.
 _UPDATE_BUFFER_BYTES = 256 << 10
+# So many bytes are worth a request of their own, and are not copied into the buffer first.
+_UNBUFFERED_BYTES = 1 << 20
 
 
 class RawFile(io.RawIOBase):
@@ -110,6 +113,18 @@ class _OfFsspec:
 
 class Writer(_OfFsspec, io.BufferedWriter):
     """A file that is only written."""
+
+    def __init__(self, raw: RawFile, buffer_size: int) -> None:
+        super().__init__(raw, buffer_size)
+        self._turn = threading.RLock()
+
+    def write(self, data: Any) -> int:
+        with self._turn:
+            if memoryview(data).nbytes < _UNBUFFERED_BYTES:
+                return super().write(data)
+            # Not `flush`, which would commit in a transactional container.
+            io.BufferedWriter.flush(self)
+            return int(self.raw.write(data))
 
 
 class Updater(_OfFsspec, io.BufferedRandom):

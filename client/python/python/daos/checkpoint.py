@@ -283,7 +283,8 @@ class Checkpoints:
 class Draft:
     """A checkpoint that is being written."""
 
-    def __init__(self, container, name, epoch, where):
+    def __init__(self, container, name, epoch, where, has_joined=False):
+        self._has_joined = has_joined
         self._container, self._name, self.epoch, self._where = container, name, epoch, where
         self._array, self._end, self.is_over = container.array(), 0, False
         self._lock = threading.Lock()
@@ -328,7 +329,7 @@ class Draft:
         """Takes part in a checkpoint that another process has begun."""
         packed, name, epoch, (where, system) = pickle.loads(ticket)
         with _pool(where, system) as pool:
-            return cls(pool.open_from(packed), name, epoch, (where, system))
+            return cls(pool.open_from(packed), name, epoch, (where, system), has_joined=True)
 
     def write(self, data):
         """Writes bytes, or an array of numpy. Returns where they are."""
@@ -346,6 +347,8 @@ class Draft:
         An earlier one of the same name is gone then.
         """
         self._check()
+        if self._has_joined:
+            raise RuntimeError(f"only the process that has begun the checkpoint {self._name!r} commits it, when all have written")
         index = index.encode() if isinstance(index, str) else index
         _remove_arrays(self._container, self._name, but=self.epoch, epoch=self.epoch)
         self._container.kv(_INDEXES).put(self._name, index, epoch=self.epoch)

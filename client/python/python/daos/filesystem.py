@@ -109,10 +109,23 @@ class DaosFileSystem(GuardedWalks):
 
     @staticmethod
     def _info(name, entry):
-        info = {field: getattr(entry, field) for field in ("size", "type", "mode", "uid", "gid", "mtime", "ino", "nlink")}
-        if entry.type == "link":
+        kind = entry.type
+        info = {
+            "name": name,
+            "size": entry.size,
+            "type": kind,
+            "mode": entry.mode,
+            "uid": entry.uid,
+            "gid": entry.gid,
+            "mtime": entry.mtime,
+            "ino": entry.ino,
+            "nlink": entry.nlink,
+            "created": entry.ctime,
+            "islink": kind == "link",
+        }
+        if kind == "link":
             info["destination"] = entry.target
-        return {"name": name, **info, "created": entry.ctime, "islink": entry.type == "link"}
+        return info
 
     def ls(self, path, detail=True, **options):
         path = self._strip_protocol(path)
@@ -123,9 +136,13 @@ class DaosFileSystem(GuardedWalks):
                 listed = [self._folder(f"{path}/{container}") for container in pool.containers()]
         else:
             try:
-                listed = [self._info(f"{path}/{entry.name}", entry) for entry in self._read(path, daos.Mount.list)]
+                entries = self._read(path, daos.Mount.list)
             except NotADirectoryError:
                 listed = [self.info(path)]
+            else:
+                if not detail:
+                    return [f"{path}/{entry.name}" for entry in entries]
+                listed = [self._info(f"{path}/{entry.name}", entry) for entry in entries]
         return listed if detail else [info["name"] for info in listed]
 
     def info(self, path, **options):
@@ -205,17 +222,25 @@ class DaosFileSystem(GuardedWalks):
         if isinstance(path1, str) and isinstance(path2, str) and not self._removes_by_pattern(path1):
             source, target = self._strip_protocol(path1), self._strip_protocol(path2)
 
-            def rename():
-                name = f"{target}/{source.rsplit('/', 1)[1]}" if source != target and self.isdir(target) else target
-                LinksAsFiles(self).refuse_dots([source, name])
-                if source != name and self.islink(source):
-                    self._check_link_move(source, name)
-                new = self._split(name)[2]
-                self._change(source, lambda mount, old: mount.rename(old, new))
-
-            if self._place(source) is self._place(target):
-                return self._make(target, rename)
+            if (place := self._place(source)) is self._place(target):
+                return self._make(target, lambda: self._rename(place, source, target))
         LinksAsFiles(self).mv(path1, path2, recursive=recursive, maxdepth=maxdepth)
+
+    def _rename(self, place, source, target):
+        if not place.is_transactional:
+            new = self._split(target)[2]
+            try:
+                # A free name needs none of the looks below.
+                return self._change(source, lambda mount, old: mount.rename(old, new, replace=False))
+            except OSError as error:
+                if error.errno not in (errno.EEXIST, errno.EINVAL, errno.EBUSY):
+                    raise
+        name = f"{target}/{source.rsplit('/', 1)[1]}" if source != target and self.isdir(target) else target
+        LinksAsFiles(self).refuse_dots([source, name])
+        if source != name and self.islink(source):
+            self._check_link_move(source, name)
+        new = self._split(name)[2]
+        self._change(source, lambda mount, old: mount.rename(old, new))
 
     def _check_link_move(self, link, target):
         """Refuses to replace a file by a link that leads to that file."""
@@ -309,6 +334,9 @@ class DaosFileSystem(GuardedWalks):
             callback.relative_update(size)
 
     def cp_file(self, path1, path2, **options):
+        if self._auto_mkdir and "/../" in self._strip_protocol(path2):
+            # Only with its folders does it show whether it leads to the source.
+            self.makedirs(self._parent(path2), exist_ok=True)
         info = found(self.info, path1)
         if info is None:
             # A recursive copy skips this error, and so skips links that dangle or loop.
@@ -399,7 +427,7 @@ class DaosFileSystem(GuardedWalks):
             with suppress() if truncate else suppress(IsADirectoryError):
                 mount.open(path, "w" if truncate else "a").close()
             if not truncate:
-                mount.utime(path, time.time(), time.time())
+                mount.utime(path, now := time.time(), now)
 
         self._make(path, lambda: self._change(path, touch))
 

@@ -272,6 +272,11 @@ impl Tree {
         self.env.clock().now()
     }
 
+    /// Nanoseconds since 1970.
+    pub fn wall(&self) -> u64 {
+        self.env.clock().wall().0
+    }
+
     /// Lets time pass.
     pub async fn sleep(&self, time: Duration) {
         self.env.clock().sleep_until(self.env.clock().now() + time).await;

@@ -2,7 +2,9 @@
 
 use std::{rc::Rc, time::Duration};
 
-use daos_dsp::{Attributes, Changes, FsError, OpenFlags, Replace, errno};
+use daos_dsp::{
+    Attributes, Changes, Edit, FsError, Kind, NewEntry, OpenFlags, Replace, SetAttributes, errno,
+};
 use daos_xstream::{IoBuffer, join_all};
 use daos_xstream_sim::Loss;
 
@@ -15,6 +17,10 @@ const APPEND_ONLY: u32 = 0x20;
 
 async fn write(tree: &Tree, path: &str, bytes: &[u8], replace: Replace) -> Result<(), FsError> {
     tree.fs.write_file(path.as_bytes(), attributes(), IoBuffer::copy_of(bytes), replace).await
+}
+
+fn times_of(time: u64) -> SetAttributes {
+    SetAttributes { accessed: Some(time), modified: Some(time), ..SetAttributes::default() }
 }
 
 async fn set_flags(tree: &Tree, path: &str, flags: u32) {
@@ -158,6 +164,7 @@ fn flags_forbid_what_they_forbid_on_a_local_disk() {
                 fs.rename("/other", "/file").await,
                 fs.link("/file", "/new").await,
                 fs.truncate("/file", 0).await,
+                fs.set_attributes("/file", times_of(tree.wall() + 3_000_000_000)).await,
                 fs.open_with(b"/file", OpenFlags { write: true, ..OpenFlags::default() }).await.map(drop),
                 write(&tree, "/file", b"new", Replace::Contents).await,
                 file.write_at(0, b"x").await,
@@ -176,15 +183,51 @@ fn flags_forbid_what_they_forbid_on_a_local_disk() {
                 );
             }
             let added = [
+                fs.set_attributes("/file", times_of(tree.wall())).await,
                 fs.open_with(b"/file", appending).await.map(drop),
                 file.append(IoBuffer::copy_of(b"!")).await.1.map(drop),
                 fs.mkdir("/folder/new", attributes()).await.map(drop),
             ];
-            assert_eq!(added.map(|outcome| outcome.is_ok()), [flags == APPEND_ONLY; 3]);
+            assert_eq!(added.map(|outcome| outcome.is_ok()), [flags == APPEND_ONLY; 4]);
             write(&tree, "/folder/file", b"its own flags allow it", Replace::Contents)
                 .await
                 .expect("written in place");
         }
         assert_eq!(fs.read_file("/file").await.expect("read"), b"keep!");
+    });
+}
+
+#[test]
+fn an_edit_applies_the_umask() {
+    let cluster = Cluster::new(2, 1);
+    cluster.run(&cluster.client(), |tree| async move {
+        let new =
+            NewEntry::new(Kind::File, Attributes { umask: Some(0o027), ..Attributes::new(0o666, 1, 1) });
+        let seen = tree.fs.root().look(b"file").await.expect("looked");
+        assert_eq!(tree.fs.edit(&[Edit::Create(&seen, &new, b"bytes")]).await, Ok(true));
+        assert_eq!(tree.fs.stat("/file").await.expect("there").permissions, 0o640);
+    });
+}
+
+/// The time of 1970 stayed until the writer had closed its file.
+#[test]
+fn a_write_right_after_a_chosen_time_shows() {
+    let cluster = Cluster::new(2, 3);
+    cluster.run(&cluster.client(), |tree| async move {
+        let other = tree.with_new_handle().await;
+        for (path, setter, is_shared) in
+            [("/own", &tree, false), ("/other", &other, false), ("/both", &other, true)]
+        {
+            let file = tree.fs.create(path, attributes()).await.expect("made");
+            file.write_at(100_000, b"first").await.expect("written");
+            let second = if is_shared { Some(other.fs.open(path).await.expect("opened")) } else { None };
+            if let Some(second) = &second {
+                second.write_at(200_000, b"beside").await.expect("written");
+            }
+            setter.fs.set_attributes(path, times_of(7)).await.expect("changed");
+            assert_eq!(other.fs.stat(path).await.expect("there").modified, 7, "{path}");
+            file.write_at(100_000, b"later").await.expect("written");
+            assert!(other.fs.stat(path).await.expect("there").modified > 7, "{path}");
+        }
     });
 }

@@ -8,7 +8,7 @@ use daos_dsm::client::UNPINNED_CHANGE;
 use daos_dsm_base::handle_canaries::UNCOUNTED_EVICTION;
 use daos_dsp::{File, FileLock, FsError, Replace};
 use daos_dsr::client::{Container, DsrError};
-use daos_xstream::{Class, Defect, Env, IoBuffer, Spawn, rpc::Status};
+use daos_xstream::{Class, Defect, Env, IoBuffer, Spawn, both, rpc::Status};
 use daos_xstream_sim::{Loss, Node, SimEnv};
 
 use super::cluster::{Cluster, Tree, attributes};
@@ -55,6 +55,23 @@ impl Job {
 
     fn other<T: 'static>(&self, work: impl AsyncFnOnce(&Tree) -> T + 'static) -> T {
         self.cluster.run(&self.cluster.client(), |tree| async move { work(&tree).await })
+    }
+
+    /// Begins `work`, and falls silent `after` that. Returns what comes of it in the end.
+    fn interrupt<T: 'static>(
+        &self,
+        after: Duration,
+        work: impl AsyncFnOnce(&Tree, &OpenFile) -> T + 'static,
+    ) -> T {
+        let (tree, file, outcome) = (self.tree.clone(), self.file.clone(), Rc::new(RefCell::new(None)));
+        let place = outcome.clone();
+        self.node.env(0).scheduler().spawn(Class::Foreground, "interrupted", async move {
+            place.replace(Some(work(&tree, &file).await));
+        });
+        self.cluster.sim.run_for(after).expect("time passes");
+        self.fall_silent();
+        self.cluster.sim.run_until(Duration::from_secs(600), || outcome.borrow().is_some()).expect("it ends");
+        outcome.take().expect("it has ended")
     }
 
     fn was_resumed(&self) -> bool {
@@ -153,6 +170,35 @@ fn a_lost_lock_is_an_error_and_one_that_was_given_back_is_none() {
             outcomes.iter().all(|outcome| if unlocks { outcome.is_ok() } else { is_closed(outcome) }),
             "{outcomes:?}"
         );
+    }
+}
+
+/// The lock that was under way was tried again under a new handle, and the other one was forgotten.
+#[test]
+fn a_lock_is_not_lost_beside_one_that_is_under_way() {
+    for after in (0..12).map(|step| Duration::from_micros(20 << step)) {
+        let job = Job::new(2, None);
+        let second = FileLock { first: 10, last: 19, ..LOCK };
+        let (first, _) =
+            job.interrupt(after, async move |_, file| both(file.lock(LOCK), file.lock(second)).await);
+        let written = job.run(async |_, file| file.write_at(0, b"x").await);
+        let is_held = job.other(async |tree| {
+            let file = tree.fs.open("/file").await.expect("opened");
+            file.test_lock(FileLock { owner: 2, ..LOCK }).await.expect("tested").is_some()
+        });
+        assert!(first.is_err() || is_held || is_closed(&written), "after {after:?}");
+    }
+}
+
+#[test]
+fn a_container_that_is_made_during_a_silence_is_made_once() {
+    for after in (0..12).map(|step| Duration::from_micros(20 << step)) {
+        let listed = Job::new(2, None).interrupt(after, async |tree, _| {
+            let pool = tree.container.pool();
+            pool.container_create("new".parse().ok(), Default::default(), None).await?;
+            pool.reconnecting(async || pool.list_containers().await).await
+        });
+        assert_eq!(listed.map(|containers| containers.len()).ok(), Some(2), "after {after:?}");
     }
 }
 

@@ -269,6 +269,19 @@ impl Nodes {
         entry.pages.distrust();
     }
 
+    /// The entry of a folder that was seen last in another parent than this one.
+    pub fn moved_folder(&self, parent: &Entry, folder: &Node) -> Option<Rc<Entry>> {
+        let entry = self.by_identity.borrow().get(&(Rc::as_ptr(&parent.view), folder.object())).cloned()?;
+        let has_moved = entry.place.borrow().as_ref().is_some_and(|(known, _)| *known != parent.number);
+        (entry.kind == Kind::Directory && has_moved).then_some(entry)
+    }
+
+    /// Leaves an entry to those who have it. The next lookup of its file gets a new one.
+    pub fn retire(&self, entry: &Rc<Entry>) {
+        self.set_place(entry, None);
+        self.drop_identity(entry);
+    }
+
     /// For a stand-in, the kernel's other inode of the file that it shows.
     pub fn twin(&self, number: u64) -> Option<Rc<Entry>> {
         let entry = self.entries.borrow().get(&number).filter(|entry| entry.is_stand_in()).cloned()?;
