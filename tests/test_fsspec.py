@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import fsspec
+import numpy
 import pandas
 import pytest
 from cluster import TIMEOUT_SECONDS, frozen, wait_until
@@ -488,3 +489,11 @@ def test_large_and_small_writes_keep_their_order(fs, top, mode):
     assert fs.cat_file(f"{top}/file") == b"".join(pieces)
     with pytest.raises(ValueError):
         file.write(source)
+
+
+def test_records_are_bytes_whatever_their_fields_are_called(fs, top):
+    prices = numpy.ones(200_000, [("Open", "f8")])
+    fs.pipe_file(f"{top}/piped", prices)
+    with fs.open(f"{top}/written", "wb") as file:
+        file.write(prices)
+    assert fs.cat_file(f"{top}/piped") == fs.cat_file(f"{top}/written") == prices.tobytes()

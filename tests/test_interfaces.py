@@ -47,6 +47,13 @@ STORIES = {
         Call("utime", caller=1, path="a", value=7),
         Call("write", offset=70_000, length=10),
     ],
+    "a close follows a time that another caller has chosen": [
+        Call("open", path="a", mode="w"),
+        Call("write", offset=70_000, length=10),
+        Call("utime", caller=1, path="a", value=7),
+        Call("close"),
+    ],
+    "a folder moves to another spelling of its path": [Call("mkdir", path="a"), Call("move", path="a", to="a/../a")],
     "an append-only file is touched": [
         Call("write_file", path="a", length=10),
         Call("chattr", path="a", mode="a"),

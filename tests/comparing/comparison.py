@@ -99,6 +99,9 @@ class Comparison:
         return intended.Case(call, self.local, inodes, self.open_modes.get(call.slot, ""))
 
     def _is_defined(self, call: Call) -> bool:
+        # The open that the generator has meant may have been left out, so that an earlier file has the slot.
+        if call.name in ("write", "append") and (call.name == "append") != ("a" in self.open_modes.get(call.slot, "")):
+            return False
         if call.name in ON_OPEN_FILES:
             return call.slot in self.open_files and self.open_files[call.slot][0] == call.caller
         # Local file systems disagree on what `chattr` means for a file that is open.

@@ -127,7 +127,7 @@ TABLE = (
         "A call that fails for two reasons may report the other one than Linux does."
         " That needs `chattr`, a long name, a broken link, `..` or a final slash.",
         f"{LIBRARIES} daos fsspec mount",
-        f"rename rmdir unlink remove remove_tree link mkdir makedirs symlink {MAKING_IN_FSSPEC}",
+        f"rename rmdir unlink remove remove_tree link mkdir makedirs symlink truncate {MAKING_IN_FSSPEC}",
         lambda case: case.is_protected or case.is_roundabout,
         may_fail_otherwise=True,
     ),

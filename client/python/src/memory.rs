@@ -125,7 +125,9 @@ impl<'py> FromPyObject<'_, 'py> for Data {
                 return Ok(Self(IoBuffer::copy_of(bytes.map_err(|_| error)?.cast::<PyBytes>()?.as_bytes())));
             }
         };
-        if view.format().to_bytes().contains(&b'O') {
+        // The names of fields stand between colons.
+        if view.format().to_bytes().split(|byte| *byte == b':').step_by(2).any(|codes| codes.contains(&b'O'))
+        {
             return Err(PyTypeError::new_err(
                 "objects of Python are no bytes: pickle.dumps() makes some of them",
             ));

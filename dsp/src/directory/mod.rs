@@ -248,7 +248,10 @@ impl<T: Store> Directory<T> {
             FileType::Directory => Err(FsError::IsADirectory(shown(name))),
             FileType::Symlink => Err(FsError::Invalid(format!("{}: a symbolic link", shown(name)))),
             FileType::File if inode.size <= first.len() as u64 => Ok(first),
-            FileType::File => self.open(name).await?.read_whole(name).await,
+            FileType::File if self.shared.tells_uses() => self.open(name).await?.read_whole(name, None).await,
+            FileType::File => {
+                File::open(self, name, &inode)?.read_whole(name, Some((inode.size, first))).await
+            }
         }
     }
 

@@ -75,22 +75,28 @@ impl<T: Store> File<T> {
         }
     }
 
-    /// Reads all its bytes, and closes it. The size and the first block are those of one moment.
+    /// Reads all its bytes, and closes it. The size and the first block are those of one moment; the caller may have `seen` them.
     #[boxed]
-    pub(crate) async fn read_whole(self, name: &[u8]) -> Result<Vec<u8>, FsError> {
+    pub(crate) async fn read_whole(
+        self,
+        name: &[u8],
+        seen: Option<(u64, Vec<u8>)>,
+    ) -> Result<Vec<u8>, FsError> {
         let read = async {
-            let content = match self.0.promise().filter(|promise| promise.has_first) {
-                Some(promise) => Content::of(&promise.entry, true),
-                None => self.0.content_now(self.0.shared.read_epoch(), AKEYS).await?,
+            let (size, mut data) = match seen {
+                Some(seen) => seen,
+                None => self.0.size_and_first().await?,
             };
-            let (size, mut data) = (self.0.exact_size(&content).await?, content.first);
             if size > WHOLE_FILE_BYTES_MAX {
                 return Err(FsError::TooLarge(format!("{}, to be read as a whole", shown(name))));
             }
             data.resize(size.min(self.0.first_block()) as usize, 0);
-            if size > data.len() as u64 {
-                let rest = self.read_bytes(data.len() as u64, size as usize - data.len()).await?;
-                data.extend_from_slice(&rest);
+            let (offset, length) = (data.len() as u64, size as usize - data.len());
+            if length > 0 && self.0.shared.tells_uses() {
+                data.extend_from_slice(&self.read_bytes(offset, length).await?);
+            } else if length > 0 {
+                let (rest, read) = self.read_chunk(offset, IoBuffer::for_overwrite(length)).await;
+                read.map(|()| data.extend_from_slice(rest.as_slice()))?;
             }
             Ok(data)
         };
@@ -138,6 +144,14 @@ impl<T: Store> File<T> {
 }
 
 impl<T: Store> OpenFile<T> {
+    async fn size_and_first(&self) -> Result<(u64, Vec<u8>), FsError> {
+        let content = match self.promise().filter(|promise| promise.has_first) {
+            Some(promise) => Content::of(&promise.entry, true),
+            None => self.content_now(self.shared.read_epoch(), AKEYS).await?,
+        };
+        Ok((self.exact_size(&content).await?, content.first))
+    }
+
     /// Makes a read that needs nothing but a promised entry. Returns how many bytes lie within the file.
     fn read_from_memory(&self, offset: u64, room: &mut IoBuffer) -> Option<usize> {
         let promise = self.promise().filter(|_| offset <= FILE_BYTES_MAX - room.len() as u64)?;

@@ -410,7 +410,7 @@ impl<T: Store> Fs<T> {
 
     /// The bytes of a file of at most 1 GiB.
     pub async fn read_file(&self, path: impl AsRef<[u8]>) -> Result<Vec<u8>, FsError> {
-        self.open(&path).await?.read_whole(path.as_ref()).await
+        self.open(&path).await?.read_whole(path.as_ref(), None).await
     }
 
     /// Makes a directory.

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A time of modification that is so close to the time of its call stands for the present.
-const PRESENT_NS: u64 = 1_000_000_000;
+pub(super) const PRESENT_NS: u64 = 1_000_000_000;
 /// After this time all engines are in a later tick, although their clocks differ.
 const LATER_TICK: Duration = Duration::from_millis(200);
 
@@ -152,7 +152,7 @@ pub(crate) async fn change_known<T: Store>(
 #[boxed]
 async fn let_later_writes_show<T: Store>(shared: &Shared<T>, file: ObjectId) {
     let is_unmarked = match shared.opened(file).filter(|open| open.state.holds_mark()) {
-        // The close reports a failure.
+        // After a failure the mark stays, so no size is lost.
         Some(open) => open.store_size(true).await.is_ok() && open.state.phase() == Phase::Clean,
         None => false,
     };

@@ -15,7 +15,7 @@ use daos_types::Epoch;
 use daos_xstream::Defect;
 
 use crate::{
-    FsError,
+    FsError, Inode,
     directory::entry::Read,
     file::{
         OpenFile,
@@ -23,8 +23,8 @@ use crate::{
     },
     fs::Store,
     timed::{
-        entry_change::EntryChange, in_use::is_in_use, is_outdated, sizes::Reached, timed_file::has_held,
-        uses::UseState,
+        attributes::PRESENT_NS, entry_change::EntryChange, in_use::is_in_use, is_outdated, sizes::Reached,
+        timed_file::has_held, uses::UseState,
     },
 };
 
@@ -85,6 +85,13 @@ impl<T: Store> OpenFile<T> {
         Ok(())
     }
 
+    /// Whether somebody has set the time of modification after this handle's last write. Other changes take the time of the writes in.
+    fn has_time_chosen_since(&self, inode: &Inode) -> bool {
+        let written_at = self.written_at.get();
+        (written_at + 1..=self.now()).contains(&inode.changed)
+            && inode.modified.abs_diff(written_at) > PRESENT_NS
+    }
+
     /// Stores `times`. With a `size`, the mark goes if the other step finds no other use.
     async fn store(
         &self,
@@ -94,7 +101,8 @@ impl<T: Store> OpenFile<T> {
         sole: &[u16],
     ) -> Result<(), FsError> {
         let (reached, unused) = size.unzip();
-        let own = (times == Times::Own).then(|| self.time_of_writes(entry.inode.modified));
+        let is_chosen = times == Times::Own && self.has_time_chosen_since(&entry.inode);
+        let own = (times == Times::Own && !is_chosen).then(|| self.time_of_writes(entry.inode.modified));
         // A writer that has died has left its time with the array alone.
         let unstored = reached
             .map(|reached| reached.written_at)
@@ -102,6 +110,8 @@ impl<T: Store> OpenFile<T> {
         let mut change = EntryChange::of(entry);
         if let Some(time) = own.max(unstored) {
             change = change.modified(time);
+        } else if is_chosen {
+            change = change.changed(entry.inode.changed);
         }
         if let Some(reached) = reached {
             change = change.size(reached.size).marked(false);
@@ -147,8 +157,9 @@ impl<T: Store> OpenFile<T> {
             if changed && !inode.is_being_written() {
                 // A rollback has taken the mark away, or a crash has forgotten a use of release 0.4.0.
                 self.use_to_write().await?;
-                self.try_write(&EntryChange::of(&entry).marked(true).changed(self.now()), Vec::new(), &[])
-                    .await?;
+                let marked =
+                    EntryChange::of(&entry).marked(true).modified(self.time_of_writes(inode.modified));
+                self.try_write(&marked.changed(self.now()), Vec::new(), &[]).await?;
                 continue;
             }
             ends &= inode.is_being_written() && !self.targets().has_defect(KEPT_MARK);

@@ -34,7 +34,7 @@ pub async fn lookup(tree: &Tree, call: &Call) -> Outcome {
     if let Some(moved) = found.as_ref().and_then(|(node, _)| tree.nodes.moved_folder(&parent, node)) {
         // The kernel moves a folder's old name here under a lock that a rename holds already. That rename would fail with ESTALE.
         if Box::pin(callers::is_renaming(tree.env.clock(), call.header().pid)).await {
-            tree.nodes.retire(&moved);
+            tree.nodes.retire(&moved, (parent.number, name.to_vec()));
         }
         (found, until) = parent.view.fs.lookup(&parent.node(), name).await?;
     }

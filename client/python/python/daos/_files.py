@@ -119,12 +119,13 @@ class Writer(_OfFsspec, io.BufferedWriter):
         self._turn = threading.RLock()
 
     def write(self, data: Any) -> int:
+        length = len(data) if type(data) is bytes else data.nbytes if type(data) is memoryview else 0
         with self._turn:
-            if memoryview(data).nbytes < _UNBUFFERED_BYTES:
+            if length < _UNBUFFERED_BYTES:
                 return super().write(data)
             # Not `flush`, which would commit in a transactional container.
             io.BufferedWriter.flush(self)
-            return int(self.raw.write(data))
+            return int(self.raw.write(memoryview(data).cast("B")))
 
 
 class Updater(_OfFsspec, io.BufferedRandom):

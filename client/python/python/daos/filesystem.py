@@ -227,7 +227,7 @@ class DaosFileSystem(GuardedWalks):
         LinksAsFiles(self).mv(path1, path2, recursive=recursive, maxdepth=maxdepth)
 
     def _rename(self, place, source, target):
-        if not place.is_transactional:
+        if not place.is_transactional and not source.endswith(".") and not target.endswith("."):
             new = self._split(target)[2]
             try:
                 # A free name needs none of the looks below.
@@ -235,7 +235,9 @@ class DaosFileSystem(GuardedWalks):
             except OSError as error:
                 if error.errno not in (errno.EEXIST, errno.EINVAL, errno.EBUSY):
                     raise
-        name = f"{target}/{source.rsplit('/', 1)[1]}" if source != target and self.isdir(target) else target
+        folder = self._folder_at(target)
+        comes_into = folder and (folder != self._folder_at(source) or self.islink(source))
+        name = f"{target}/{source.rsplit('/', 1)[1]}" if comes_into else target
         LinksAsFiles(self).refuse_dots([source, name])
         if source != name and self.islink(source):
             self._check_link_move(source, name)
@@ -334,10 +336,11 @@ class DaosFileSystem(GuardedWalks):
             callback.relative_update(size)
 
     def cp_file(self, path1, path2, **options):
-        if self._auto_mkdir and "/../" in self._strip_protocol(path2):
-            # Only with its folders does it show whether it leads to the source.
-            self.makedirs(self._parent(path2), exist_ok=True)
         info = found(self.info, path1)
+        if self._auto_mkdir and (info is None or "/../" in self._strip_protocol(path2)):
+            # With `..` it shows only through the new folders where the paths lead.
+            self.makedirs(self._parent(path2), exist_ok=True)
+            info = found(self.info, path1)
         if info is None:
             # A recursive copy skips this error, and so skips links that dangle or loop.
             raise FileNotFoundError(2, "no such file or directory", path1)

@@ -228,6 +228,13 @@ fn a_write_right_after_a_chosen_time_shows() {
             assert_eq!(other.fs.stat(path).await.expect("there").modified, 7, "{path}");
             file.write_at(100_000, b"later").await.expect("written");
             assert!(other.fs.stat(path).await.expect("there").modified > 7, "{path}");
+            // A close does not take back a time that was chosen after its writes.
+            setter.fs.set_attributes(path, times_of(8)).await.expect("changed");
+            for file in [file].into_iter().chain(second) {
+                file.close().await.expect("closed");
+            }
+            let inode = other.fs.stat(path).await.expect("there");
+            assert_eq!((inode.modified, inode.is_being_written()), (8, false), "{path}");
         }
     });
 }

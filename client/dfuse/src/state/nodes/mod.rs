@@ -276,9 +276,9 @@ impl Nodes {
         (entry.kind == Kind::Directory && has_moved).then_some(entry)
     }
 
-    /// Leaves an entry to those who have it. The next lookup of its file gets a new one.
-    pub fn retire(&self, entry: &Rc<Entry>) {
-        self.set_place(entry, None);
+    /// Leaves an entry to those who have it. The next lookup of its file, which lies at `place` now, gets a new one.
+    pub fn retire(&self, entry: &Rc<Entry>, place: Place) {
+        self.set_place(entry, Some(place));
         self.drop_identity(entry);
     }
 
