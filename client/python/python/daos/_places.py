@@ -42,8 +42,8 @@ class Place:
         self._container = container
         self._mount = _mounted(container, epoch)
 
-    def read(self, call: Callable[[daos.Mount], _Result]) -> _Result:
-        return call(self._mount)
+    def to_read(self) -> daos.Mount:
+        return self._mount
 
     def change(self, call: Callable[[daos.Mount], _Result]) -> _Result:
         """Makes a call whose changes count when it returns."""
@@ -72,13 +72,12 @@ class TransactionalPlace(Place):
         self._own_epoch = 0
         self._one_transaction = threading.Lock()
 
-    def read(self, call: Callable[[daos.Mount], _Result]) -> _Result:
+    def to_read(self) -> daos.Mount:
         committed = self._container.committed()
         with self._turn:
             if (epoch := max(committed, self._own_epoch)) > self._epoch:
                 self._mount, self._epoch = self._container.mount(epoch), epoch
-            mount = self._mount
-        return call(mount)
+            return self._mount
 
     def change(self, call: Callable[[daos.Mount], _Result]) -> _Result:
         with self._turn:
@@ -200,18 +199,18 @@ class System:
         if known := cls._all.get((system, epoch)):
             known._named = {}
 
-    def call(self, pool: str, label: str, call: Callable[[Place], _Result]) -> _Result:
+    def call(self, pool: str, label: str, call: Callable[[Place, str], _Result], inner: str) -> _Result:
         """Makes a call, and once more on a new handle if the container turns out to be closed."""
         place = None
         try:
-            return call(place := self.place(pool, label))
+            return call(place := self.place(pool, label), inner)
         except daos.Closed:
             with self._opening:
                 if place:
                     place.is_closed = True
                 self._places = {key: other for key, other in self._places.items() if other is not place}
                 self._named = {}
-        return call(self.place(pool, label))
+        return call(self.place(pool, label), inner)
 
     def place(self, pool: str, label: str) -> Place:
         known = self._named.get((pool, label))

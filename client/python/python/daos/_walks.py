@@ -35,9 +35,11 @@ class GuardedWalks(AbstractFileSystem):  # type: ignore[misc]
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
-        if isinstance(path, list):
-            return [cls._strip_protocol(one) for one in path]
-        path = stringify_path(path).removeprefix("daos://").removeprefix("daos::").strip("/")
+        if type(path) is not str:
+            if isinstance(path, list):
+                return [cls._strip_protocol(one) for one in path]
+            path = stringify_path(path)
+        path = path.removeprefix("daos://").removeprefix("daos::").strip("/")
         if "//" in path or "./" in path:
             *folders, last = path.split("/")
             path = "/".join([*(name for name in folders if name not in ("", ".")), last])

@@ -65,7 +65,7 @@ class DaosFileSystem(GuardedWalks):
     def _at(self, path, call):
         """Calls `call` with the container of a path, and the path there."""
         pool, label, inner = self._split(path)
-        return self._system.call(pool, label, lambda place: call(place, inner))
+        return System.get(*self._shown).call(pool, label, call, inner)
 
     def _read(self, path, call):
         """Calls `call` with a mount and the path there. A transaction sees its own epoch."""
@@ -73,7 +73,7 @@ class DaosFileSystem(GuardedWalks):
         def read(place, inner):
             if self._intrans and (own := self.transaction.mount_if_any(place)):
                 return call(own, inner)
-            return place.read(lambda mount: call(mount, inner))
+            return call(place.to_read(), inner)
 
         return self._at(path, read)
 
