@@ -78,8 +78,11 @@ DEFAULT = [
     step("30-sim", Lane.COMPUTES, "rogue"),
     step("30-sim", Lane.COMPUTES, "disks"),
 ]
+SLOW = ("scripts/pytest.sh", "--numprocesses=2", "--durations=0", "-m", "slow")
 FULL = [
-    Check("tests/ slow", Lane.WAITS, ("scripts/pytest.sh", "--numprocesses=2", "--durations=0", "-m", "slow")),
+    # In two parts, so that each ends within its time limit.
+    Check("tests/ slow a-i", Lane.WAITS, (*SLOW, "--ignore-glob=tests/test_[!a-i]*")),
+    Check("tests/ slow j-z", Lane.WAITS, (*SLOW, "--ignore-glob=tests/test_[a-i]*")),
     step("41-packages", Lane.WAITS),
     step("37-cluster", Lane.WAITS),
     step("43-guide", Lane.WAITS),

@@ -48,7 +48,7 @@ def fs():
 def root(fs, containers, tmp_path):
     root = f"{containers[0]}/{tmp_path.name}"
     fs.pipe({f"{root}/{name}": data for name, data in FILES.items()})
-    mount = fs._place(root).read(lambda mount: mount)
+    mount = fs._place(root).to_read()
     for name, target in LINKS.items():
         mount.symlink(target, f"/{tmp_path.name}/{name}")
     return root
