@@ -12,7 +12,8 @@ from configured import Configured
 NODES = ("n1", "n2")
 USERS = ("alice", "bob")
 # The head has its own /etc, /run and /usr/local, and a bridge.
-HEAD = """mount -t tmpfs none /run; mount -t tmpfs none /usr/local; mkdir /run/upper /run/work /usr/local/bin
+HEAD = """umount --all --lazy --no-canonicalize --types fuse.dfuse || true # Copies of the mounts of other tests.
+    mount -t tmpfs none /run; mount -t tmpfs none /usr/local; mkdir /run/upper /run/work /usr/local/bin
     mount -t overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work none /etc
     mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse
     hostname head; echo 192.0.2.1 head >>/etc/hosts
