@@ -250,7 +250,8 @@ class Comparison:
         if not (differing := mismatch(after, found)):
             return
         divisible, writing = (DIVISIBLE_IN_FSSPEC, WRITING_IN_FSSPEC) if self.stage.interface.is_fsspec else (DIVISIBLE, WRITING)
-        if call.name in divisible and is_between(before, after, found, call.name in writing):
+        # The reference's call may be a substitute.
+        if self.last.name in divisible and is_between(before, after, found, self.last.name in writing):
             raise Finished
         raise Difference(f"after a failed {call.name}: {differing[0]}", f"{call} gives {got.error}, and then {differing[1]}")
 
