@@ -54,6 +54,12 @@ STORIES = {
         Call("close"),
     ],
     "a folder moves to another spelling of its path": [Call("mkdir", path="a"), Call("move", path="a", to="a/../a")],
+    "a link moves onto another name of its file": [
+        Call("write_file", path="a", length=10),
+        Call("link", path="a", to="b"),
+        Call("symlink", target="a", path="c"),
+        Call("move", path="c", to="b"),
+    ],
     "an append-only file is touched": [
         Call("write_file", path="a", length=10),
         Call("chattr", path="a", mode="a"),

@@ -39,7 +39,10 @@ class Case:
     @property
     def moves_link_onto_target(self) -> bool:
         is_link = self.call.name == "move" and os.path.islink(self.path) and os.path.isfile(self.path)
-        return is_link and os.path.realpath(self.path) == os.path.realpath(self.new_path)
+        return is_link and self._is_same(self.new_path)
+
+    def _is_same(self, other: str) -> bool:
+        return os.path.exists(other) and os.path.samefile(self.path, other)
 
     @property
     def is_protected(self) -> bool:
