@@ -101,6 +101,7 @@ class Local(Calls):
         path, to = path.rstrip("/"), to.rstrip("/")
         os.makedirs(os.path.dirname(to), exist_ok=True)
         is_same = os.path.exists(path) and os.path.exists(to) and os.path.samefile(path, to) and not os.path.islink(path)
+        is_same |= os.path.lexists(path) and os.path.lexists(to) and os.path.samestat(os.lstat(path), os.lstat(to))
         if os.path.isdir(to) and not is_same:
             to = f"{to}/{os.path.basename(path)}"
         if (

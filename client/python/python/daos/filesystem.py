@@ -235,8 +235,9 @@ class DaosFileSystem(GuardedWalks):
             except OSError as error:
                 if error.errno not in (errno.EEXIST, errno.EINVAL, errno.EBUSY):
                     raise
-        folder = self._folder_at(target)
-        comes_into = folder and (folder != self._folder_at(source) or self.islink(source))
+        comes_into = self.isdir(target)
+        if comes_into and (moved := found(self._own_info, source)):
+            comes_into = moved["ino"] not in (self.info(target)["ino"], self._own_info(target)["ino"])
         name = f"{target}/{source.rsplit('/', 1)[1]}" if comes_into else target
         LinksAsFiles(self).refuse_dots([source, name])
         if source != name and self.islink(source):
