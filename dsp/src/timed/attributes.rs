@@ -147,7 +147,7 @@ pub(crate) async fn change_known<T: Store>(
     }
 }
 
-/// The array of a marked file knows the time of a write only by its tick, so a time that was chosen in that tick would hide the write.
+/// The array of a marked file knows the time of a write only by its tick. A time that was chosen in that tick would hide the write.
 /// If the mark goes, the next write stores its own time. Otherwise this waits for a later tick.
 #[boxed]
 async fn let_later_writes_show<T: Store>(shared: &Shared<T>, file: ObjectId) {
