@@ -110,14 +110,15 @@ FEW_SEEDS = {
 # Sources of the test binaries that use the real clock.
 REAL_TIME = (
     *("bench/", "engine/", "client/src/", "client/threads/", "client/dfuse/"),
-    *("xstream/devices/", "xstream/local/", "xstream/ofi/", "xstream/secure/", "xstream/uring/"),
+    *("xstream/devices/", "xstream/local/", "xstream/network/", "xstream/ofi/", "xstream/secure/"),
+    *("xstream/socket/", "xstream/uring/"),
 )
 # It takes the memory after two rounds as its baseline. Beside other processes, libfabric's pools fill only later.
 ALONE_TEST = "xstream/ofi/tests/deaths.rs"
 # It makes loop devices, so --quick leaves it out.
 ROOT_TEST = "xstream/devices/tests/page_cache.rs"
 # They count their peers. A process of another check may still call the free port that one of their endpoints gets.
-COUNT_PEERS = ("xstream/ofi/tests/", "xstream/secure/tests/")
+COUNT_PEERS = ("xstream/network/tests/", "xstream/ofi/tests/", "xstream/secure/tests/", "xstream/socket/tests/")
 OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 
 

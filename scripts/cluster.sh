@@ -9,14 +9,14 @@
 #   start RANK           Starts it again. One that was wiped takes its place anew, empty.
 #   wipe RANK            Ends it, and its storage is lost.
 #   freeze, thaw RANK    An engine stands still, and goes on.
-#   cut, heal RANK       The network of an engine of --hosts ends, and is there again. Shared memory stays.
+#   cut, slow, heal RANK The network of an engine of --hosts ends, has 20 Mbit/s, or is whole again. Shared memory stays.
 #   status               Shows the engines.
 #   down                 Stops all. Data stays, and up starts them again.
 #   demo [TREE]          Copies a tree into a system of its own while engines die, and compares it. It needs no DIR.
 #
 # Every engine has a folder of its own in DIR, a server file and a log. SIZE=4 gives each so many GiB (3 if left out), TARGETS=2 so many
 # targets (1). COPIES=0 gives new pools one replica of their data instead of two. CLUSTER_PROFILE=dev uses a build without optimisation.
-# FIRST_PORT=20000 has a new system use the 256 ports from there on, instead of any that are free.
+# FIRST_PORT=20000 has a new system use the 256 ports from there on, instead of any that are free. PROVIDER=socket goes without libfabric.
 set -euo pipefail
 usage() { sed -n '2,19s/^# \{0,1\}//p' "$0"; }
 command=${1:-} number='' dir='' hosts=
@@ -158,6 +158,7 @@ name: cluster
 mgmt_svc_replicas: [$(printf '"%s", ' "${replicas[@]}" | sed 's/, $//')]
 secret_file: $dir/secret
 ${COPIES:+copies: $COPIES}
+${PROVIDER:+provider: $PROVIDER}
 telemetry_port: 0
 engines:
 - targets: ${TARGETS:-1}
@@ -221,10 +222,13 @@ wipe)
 kill) need "$number" && end "$number" KILL ;;
 stop) need "$number" && end "$number" TERM ;;
 freeze) need "$number" && kill -STOP "$(pid_of "$number" || fail "engine $number does not run")" ;;
-cut | heal)
+cut | slow | heal)
     need "$number"
     name=$(cat "$dir/network" 2>/dev/null) || fail "the engines have one network; cluster.sh up N --hosts gives each its own"
     ip link set "$name-$number" "$([ "$command" = cut ] && echo down || echo up)"
+    shape=(root tbf rate "$([ "$command" = slow ] && echo 20mbit || echo 100gbit)" burst 256k latency 200ms)
+    tc qdisc replace dev "$name-$number" "${shape[@]}"
+    tc -n "$name-$number" qdisc replace dev eth0 "${shape[@]}"
     ;;
 thaw) need "$number" && kill -CONT "$(pid_of "$number" || fail "engine $number does not run")" ;;
 status)

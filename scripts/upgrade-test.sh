@@ -4,7 +4,7 @@ set -euo pipefail
 repository=$(cd "$(dirname "$0")/.." && pwd)
 case " $* " in
 *" -h "* | *" --help "*) ;;
-*) "$repository/scripts/install.sh" fuse3 git iproute2 ;;
+*) "$repository/scripts/install.sh" fuse3 git iproute2 nftables ;;
 esac
 # shellcheck source=/dev/null
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"

@@ -36,6 +36,11 @@ RANKS = range(3)
 NAMES = 60
 # Changes that must be acknowledged in each state of the system.
 CHANGES = 20
+# Engines with ports from 21000 on have their sockets from 11000 on.
+FIREWALL = """ip link set lo up
+nft 'table ip firewall { chain input { type filter hook input priority 0; tcp dport 11000-11255 drop; }; }'
+exec "$@"
+"""
 
 
 class Writer:
@@ -190,14 +195,14 @@ class BucketWriter(Writer):
 
 @contextmanager
 def c_writer(clients: System, container: str) -> Iterator[None]:
-    """Runs a C program with the library of these clients. It must not fail."""
+    """Runs a C program with the library of these clients, over the network. It must not fail."""
     folder = clients.folder.parent / "c"
     folder.mkdir()
     (folder / "libdaos.so.2").symlink_to(clients.programs / LIBRARY)
     source, headers = REPOSITORY / "tests/upgrade_writer.c", REPOSITORY / "client/capi/include"
     clients.run("cc", f"-I{headers}", source, folder / "libdaos.so.2", f"-Wl,-rpath,{folder}", "-o", folder / "writer")
     command = [str(folder / "writer"), "tank", container]
-    with subprocess.Popen(command, env=clients.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(command, env=clients.afar(), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         yield
         rounds, _ = process.communicate()
         assert process.returncode == 0 and int(rounds) > CHANGES, "the C program has failed"
@@ -341,6 +346,7 @@ def main() -> None:
     )
     parser.add_argument("--old", metavar="BUILD", default=RELEASE, help=f"default: the last release, {RELEASE}")
     parser.add_argument("--new", metavar="BUILD", help="default: DAOS_PROGRAMS, or the release build of this checkout")
+    parser.add_argument("--firewall", action="store_true", help="drop all packets to the ports of the new engines' sockets")
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("the test mounts file systems; run it as root")
@@ -348,6 +354,9 @@ def main() -> None:
     old = programs_of(options.old, (*PROGRAMS, LIBRARY))
     if (old / "daos_engine").samefile(new / "daos_engine"):
         parser.error("the old and the new engine are the same file")
+    if options.firewall:
+        again = [sys.executable, __file__, "--old", str(old), "--new", str(new)]
+        os.execvpe("unshare", ["unshare", "--net", "sh", "-ec", FIREWALL, "sh", *again], {**os.environ, "FIRST_PORT": "21000"})
     print(f"old: {old}\nnew: {new}", flush=True)
     # Engines and mounts would outlive this process.
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -102,10 +102,10 @@ impl Client<ClientEnv> {
         let clock = ClientClock::default();
         let rng = ClientRng::from_system()
             .map_err(|error| daos_xstream::FabricError::Failed(format!("no randomness: {error}")))?;
-        let network = match engines.iter().flatten().find(|address| remote && !is_local(address)) {
-            Some(address) => Some(Network::open((system, address), (&clock, &rng), config.call_timeout)?),
-            None if local => None,
-            None => {
+        let network = match engines.iter().flatten().any(|address| remote && !is_local(address)) {
+            true => Some(Network::open(system, (&clock, &rng), config.call_timeout)?),
+            false if local => None,
+            false => {
                 let what = "the engine offers no address of the fabric that was asked for";
                 return Err(daos_xstream::FabricError::Unreachable(what.to_owned()).into());
             }

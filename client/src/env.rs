@@ -28,7 +28,7 @@ use daos_xstream::{
     Time, WallTime,
 };
 use daos_xstream_local::{LocalFabric, wait_readable};
-use daos_xstream_ofi::OfiFabric;
+use daos_xstream_network::Network;
 use daos_xstream_secure::Secure;
 use rand_chacha::ChaCha12Rng;
 use rand_core::{Rng as _, SeedableRng};
@@ -39,7 +39,7 @@ use rustix::{
 };
 
 /// The fabrics of a client: shared memory for engines of the same node, the network for others.
-pub type ClientFabric = Pair<LocalFabric, Option<Secure<OfiFabric>>>;
+pub type ClientFabric = Pair<LocalFabric, Option<Secure<Network>>>;
 
 /// How long a blocked client spins and keeps the CPU: longer than a request takes that waits for nothing.
 const SPIN: Duration = Duration::from_micros(50);
@@ -103,7 +103,7 @@ impl ClientEnv {
     }
 
     /// Gives a network to a world that has none.
-    pub(crate) fn add_network(&self, network: Secure<OfiFabric>) {
+    pub(crate) fn add_network(&self, network: Secure<Network>) {
         assert!(self.fabric().second().is_none(), "a client has one network");
         self.0
             .widened

@@ -11,10 +11,9 @@ pub fn open_network(env: &ClientEnv, before: &System) -> Option<u32> {
     let system = System::find_while(Some(&before.first_folder()?.join("daos.json")), || false)
         .ok()
         .filter(System::may_have_more_engines)?;
-    let address = system.service_addresses().into_iter().find(|address| !is_local(address))?;
+    system.service_addresses().into_iter().find(|address| !is_local(address))?;
     let rank = system.ranks.first()?.rank;
-    let (network, fabric) =
-        Network::open((&system, &address), (env.clock(), env.rng()), Duration::ZERO).ok()?;
+    let (network, fabric) = Network::open(&system, (env.clock(), env.rng()), Duration::ZERO).ok()?;
     env.add_network(fabric);
     env.locals().insert(Rc::new(network));
     Some(rank)

@@ -22,7 +22,7 @@ use daos_xstream::{
     rpc::{Call, Endpoint, EndpointConfig, system},
     timeout,
 };
-use daos_xstream_ofi::{OfiConfig, OfiFabric};
+use daos_xstream_network::Network as NetworkFabric;
 use daos_xstream_secure::{BulkEncryption, Keys, Secure, UserKey};
 
 use self::renewal::Renewal;
@@ -53,7 +53,8 @@ enum Missing {
 /// How a client has opened its network. Its data threads do the same, without asking for a key again.
 #[derive(Clone)]
 pub struct Network {
-    toward: Address,
+    /// The network address of each engine.
+    toward: Arc<[Address]>,
     key: Option<UserKey>,
     /// `None` if the key is from a file.
     renewal: Option<Arc<Renewal>>,
@@ -62,24 +63,26 @@ pub struct Network {
 impl Network {
     /// Opens the network as this system wants it. Without a key file, a silent engine on this node is asked for as long as `patience`.
     pub fn open(
-        (system, toward): (&System, &Address),
+        system: &System,
         (clock, rng): (&ClientClock, &ClientRng),
         patience: Duration,
-    ) -> Result<(Self, Secure<OfiFabric>), DaosError> {
-        let below = endpoint_toward(toward, clock, rng)?;
+    ) -> Result<(Self, Secure<NetworkFabric>), DaosError> {
+        let toward: Arc<[_]> =
+            system.engines().into_iter().flatten().filter(|address| !is_local(address)).collect();
+        let below = endpoint_toward(&toward, clock, rng)?;
         let (key, renewal) = system.secured.then(|| obtain(system, clock, patience)).transpose()?.unzip();
         let renewal = renewal.flatten().map(Arc::new);
-        let network = Self { toward: toward.clone(), key, renewal };
+        let network = Self { toward, key, renewal };
         let fabric = network.guard(below, clock);
         Ok((network, fabric))
     }
 
     /// Opens another endpoint, for `env`.
-    pub fn open_for(&self, env: &ClientEnv) -> Result<Secure<OfiFabric>, FabricError> {
+    pub fn open_for(&self, env: &ClientEnv) -> Result<Secure<NetworkFabric>, FabricError> {
         Ok(self.guard(endpoint_toward(&self.toward, env.clock(), env.rng())?, env.clock()))
     }
 
-    fn guard(&self, below: OfiFabric, clock: &ClientClock) -> Secure<OfiFabric> {
+    fn guard(&self, below: NetworkFabric, clock: &ClientClock) -> Secure<NetworkFabric> {
         let (Some(key), own) = (self.key.clone(), clock.clone()) else { return Secure::open(below) };
         let fabric = Secure::new(below, Keys::User(key), move || own.now(), |_| None)
             .with_bulk_encryption(BulkEncryption::Offered);
@@ -95,12 +98,12 @@ impl Network {
 }
 
 fn endpoint_toward(
-    address: &Address,
+    engines: &[Address],
     clock: &ClientClock,
     rng: &ClientRng,
-) -> Result<OfiFabric, FabricError> {
+) -> Result<NetworkFabric, FabricError> {
     let clock = clock.clone();
-    OfiFabric::open(OfiConfig::client_of(address.clone()), move || clock.now(), rng.clone())
+    NetworkFabric::client(engines, move || clock.now(), rng.clone())
 }
 
 /// The first key, and the way to later ones.

@@ -384,7 +384,12 @@ impl TargetObjects for MemoryTargets {
         self.transact(&[]).await.map(|()| Vec::new())
     }
 
-    async fn end_uses(&self, _at: ObjectAddress, _uses: &[(ObjectId, u64)]) -> Result<(), DsrError> {
+    async fn end_uses(
+        &self,
+        _at: ObjectAddress,
+        _uses: &[(ObjectId, u64)],
+        _may_wait: bool,
+    ) -> Result<(), DsrError> {
         self.transact(&[]).await
     }
 

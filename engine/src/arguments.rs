@@ -42,8 +42,8 @@ pub struct Arguments {
     /// each start [default: a quarter of the machine's memory, or of its cgroup's limit].
     #[arg(long, value_parser = daos_types::parse_size, value_name = "SIZE", conflicts_with = "config")]
     pub memory: Option<u64>,
-    /// Fabrics of a development engine: local (shared memory), tcp (libfabric on loopback), or both.
-    /// Over tcp, any user of this machine can claim any user ID.
+    /// Fabrics of a development engine: local (shared memory), socket (TCP on loopback), tcp (that and libfabric), or a list.
+    /// Over TCP, any user of this machine can claim any user ID.
     #[arg(long, default_value = "local", conflicts_with = "config")]
     pub fabric: String,
     /// Whether a development engine compares what it stores with its checksums in the background: timed (once a week, at

@@ -347,7 +347,7 @@ fn network(config: &Config, runs: bool) -> Vec<Finding> {
 
 /// Opens an endpoint on a free port, because only libfabric knows which providers work here.
 fn provider(config: &Config) -> Option<Finding> {
-    let error = crate::network::open(config.fabrics.network.as_ref()?, 0, 1, false).err()?;
+    let error = crate::network::open(config.fabrics.network.as_ref()?, 0, (1, 1), false).err()?;
     Some(Wrong(error.to_string()))
 }
 

@@ -19,6 +19,7 @@ use std::{
 
 use daos_dsm_target::ScrubConfig;
 use daos_types::show_size;
+use daos_xstream_network::SOCKET;
 use daos_xstream_secure::BulkEncryption;
 
 pub(crate) use self::report::{Report, wrong};
@@ -163,15 +164,17 @@ pub enum ScrubMode {
 pub struct Fabrics {
     /// Shared memory, for processes of this node.
     pub local: bool,
-    /// libfabric, for the network.
+    /// Sockets or libfabric, for the network.
     pub network: Option<Network>,
 }
 
 /// How the network fabric is to be opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Network {
-    /// libfabric provider, such as `tcp;ofi_rxm`.
+    /// `socket`, or a provider of libfabric, such as `tcp;ofi_rxm`.
     pub provider: String,
+    /// Whether sockets listen beside libfabric.
+    pub has_sockets: bool,
     /// Address to listen on.
     pub host: String,
     /// Port of target 0, the others follow; 0 lets the system choose for each.
@@ -314,13 +317,22 @@ impl Fabrics {
         for name in text.split(',') {
             match &*name.trim().to_ascii_lowercase() {
                 "local" => fabrics.local = true,
-                "tcp" => {
-                    fabrics.network =
-                        Some(Network { provider: "tcp;ofi_rxm".into(), host: default_host(), port: 0 });
+                name @ ("tcp" | SOCKET) => {
+                    let provider = daos_xstream_ofi::provider_of(name).to_owned();
+                    fabrics.network = Some(Network {
+                        provider,
+                        has_sockets: name != SOCKET,
+                        host: default_host(),
+                        port: 0,
+                    });
                 }
                 other => {
                     let what = format!("{other:?} is no fabric of a development engine");
-                    return Err(wrong("--fabric", what, "name `local`, `tcp`, or both with a comma between"));
+                    return Err(wrong(
+                        "--fabric",
+                        what,
+                        "name `local`, `socket` or `tcp`, or two with a comma between",
+                    ));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The endpoints of an engine: shared memory for this node, libfabric for the network, one of each per xstream.
+//! The endpoints of an engine: shared memory for this node, and the network, one of each per xstream.
 //!
 //! An engine that has a secret lets nobody in over the network without a key. One without takes all connections. Its services then refuse
 //! such callers, except on a development engine.
@@ -8,7 +8,7 @@ use std::time::Duration;
 use daos_dsm::access::{NODE_SUBJECTS, Revocations};
 use daos_xstream::{CoreId, FabricError, Pair, WallTime};
 use daos_xstream_local::{LocalOptions, LocalServer};
-use daos_xstream_ofi::OfiFabric;
+use daos_xstream_network::{Network as NetworkFabric, SOCKET};
 use daos_xstream_secure::{BulkEncryption, EXPIRED_KEY, Keys, Protected, Role, Secret, Secure, Who};
 
 use crate::{
@@ -96,7 +96,7 @@ impl FabricMaker {
         };
         let local = config.fabrics.local.then(|| LocalServer::bind(&socket, config.targets, options));
         let network = config.fabrics.network.clone();
-        if network.is_some() {
+        if network.as_ref().is_some_and(|network| network.provider != SOCKET) {
             daos_xstream_ofi::prepare_process();
         }
         if secret.is_some() && shares.network < config.clients_per_target as usize {
@@ -131,14 +131,14 @@ impl FabricMaker {
         Ok(Pair::new(local, "local", network))
     }
 
-    fn open_network(&self, network: &Network, xstream: CoreId) -> Result<Secure<OfiFabric>, FabricError> {
+    fn open_network(&self, network: &Network, xstream: CoreId) -> Result<Secure<NetworkFabric>, FabricError> {
         // Every xstream listens on a port of its own: the base and its number, or whatever is free.
         let port = match network.port {
             0 => 0,
             base => u16::try_from(u32::from(base) + xstream.0)
                 .map_err(|_| FabricError::BadAddress(format!("port {base} + {} is no port", xstream.0)))?,
         };
-        let places = self.shares.network + self.shares.reserve;
+        let places = (self.shares.network, self.shares.reserve);
         let opened = crate::network::open(network, port, places, self.secret.is_some())?;
         Ok(match &self.secret {
             Some((secret, revocations)) => {

@@ -14,7 +14,13 @@ const LEVELS: [(&str, &[&str]); 6] = [
 
 const COORDINATOR: &str = "daos_dsm_target::transaction::coordinator";
 const DECISIONS: &str = "daos_dsm_target::transaction::decisions";
-const NETWORK: &[&str] = &["daos_xstream::rpc", "daos_xstream_local", "daos_xstream_ofi"];
+const NETWORK: &[&str] = &[
+    "daos_xstream::rpc",
+    "daos_xstream_local",
+    "daos_xstream_network",
+    "daos_xstream_ofi",
+    "daos_xstream_socket",
+];
 
 /// DAOS's facilities, and the modules that do their work here.
 const FACILITIES: [(&[&str], &[&str]); 16] = [
@@ -64,7 +70,7 @@ const FACILITIES: [(&[&str], &[&str]); 16] = [
 ];
 
 /// The crates of an engine that a mask can name.
-const CRATES: [&str; 20] = [
+const CRATES: [&str; 22] = [
     "daos",
     "daos_dsm",
     "daos_dsm_control",
@@ -81,8 +87,10 @@ const CRATES: [&str; 20] = [
     "daos_vos",
     "daos_xstream",
     "daos_xstream_local",
+    "daos_xstream_network",
     "daos_xstream_ofi",
     "daos_xstream_secure",
+    "daos_xstream_socket",
     "daos_xstream_uring",
     "glommio",
 ];

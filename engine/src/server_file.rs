@@ -17,8 +17,10 @@ use crate::config::ScrubMode;
 pub struct ServerFile {
     /// Name of the system. All engines of a system have the same.
     pub name: String,
-    /// Provider of libfabric: any with reliable datagrams and RMA, such as `ofi+tcp` or `ofi+verbs`.
+    /// `socket` for plain TCP, or a provider of libfabric: any with reliable datagrams and RMA, such as `ofi+tcp` or `ofi+verbs`.
     pub provider: String,
+    /// Whether targets take plain TCP beside libfabric, for clients without it. The default is true for `ofi+tcp`, and false for others.
+    pub listen_on_sockets: Option<bool>,
     /// Must be `scm_mount`; for files that were written for DAOS.
     pub socket_dir: Option<PathBuf>,
     /// Port of the page and the metrics. Without it there are none. Further engines of the file have the next ports.

@@ -9,10 +9,12 @@
 //! * Blocks that a transaction frees are handed out again only when that transaction is durable (a crash before would
 //!   bring back the record that names them) and no [`BlockRef`] from before it is left (a reader that still loads them).
 
+mod arriving;
 mod neighbours;
 mod scattering;
 mod writing;
 
+pub use arriving::PIECE_BYTES;
 pub(crate) use writing::Due;
 
 use std::{
@@ -81,6 +83,11 @@ impl Drop for Reserved {
 }
 
 impl Reservation {
+    /// Where its blocks begin.
+    fn position(&self) -> u64 {
+        self.0.room.borrow().as_ref().map_or(0, |room| room.extent().start * BLOCK)
+    }
+
     pub fn is(&self, other: &Reservation) -> bool {
         Rc::ptr_eq(&self.0, &other.0)
     }

@@ -46,7 +46,7 @@ impl<E: Env> Pool<E> {
     /// Sets a bookmark. Durable on return. It may use the heap's reserve, so keep it small.
     pub async fn set_bookmark(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         self.make_bookmarks().await?;
-        let value = Some(Value::Inline(bytes, Checksum(crc32c::crc32c(bytes))));
+        let value = Some(Value::Inline(bytes, Checksum(daos_crc::crc32c(bytes))));
         let update = Update::KeyValue(&[KeyUpdate { key: name.as_bytes(), value }]);
         let write = || {
             self.container_open(BOOKMARKS)?

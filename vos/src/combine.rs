@@ -38,9 +38,12 @@ mod tests {
     fn it_is_the_checksum_of_all_bytes() {
         let parts = [100, 4096, 32768, 4096, 5]
             .map(|length: usize| Vec::from_iter((0..length).map(|at| (at * at / 7 + length) as u8)));
-        let chunks = parts.each_ref().map(|part| (part.len() as u32, Checksum(crc32c::crc32c(part))));
+        let chunks = parts.each_ref().map(|part| (part.len() as u32, Checksum(daos_crc::crc32c(part))));
         for count in 1..5 {
-            assert_eq!(checksums(&chunks[..count]), Some(Checksum(crc32c::crc32c(&parts[..count].concat()))));
+            assert_eq!(
+                checksums(&chunks[..count]),
+                Some(Checksum(daos_crc::crc32c(&parts[..count].concat())))
+            );
         }
         assert_eq!(checksums(&chunks), None);
     }

@@ -232,7 +232,7 @@ impl Walk<'_, '_> {
             return Ok(());
         }
         let bytes = versions::inline_bytes(heap, to)?;
-        if crc32c::crc32c(bytes) != version.checksum {
+        if daos_crc::crc32c(bytes) != version.checksum {
             return Err(Error::BadChecksum { place: "value", position: to });
         }
         self.add(name, Content::Value(bytes.to_vec()));

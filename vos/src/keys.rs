@@ -93,7 +93,7 @@ pub(crate) fn create_key(
     let mut header = KeyRecord {
         parent,
         root: 0,
-        checksum: crc32c::crc32c(key),
+        checksum: daos_crc::crc32c(key),
         shape: KeyRecord::shape(key.len(), nest, false, kind),
     };
     if key.len() as u64 >= crate::RECORD_BYTES && editor.cache.weighs_keys {

@@ -58,7 +58,7 @@ mod visible;
 mod walk;
 mod write;
 
-pub use blocks::{BlockRef, StoredExtent};
+pub use blocks::{BlockRef, PIECE_BYTES, StoredExtent};
 pub use bookmarks::BOOKMARKS;
 pub use container::{ArrayKeys, Batch, Census, Container};
 pub use daos_umem::Pins as PinnedPages;

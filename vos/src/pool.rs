@@ -474,7 +474,7 @@ impl<E: Env> Pool<E> {
         buffer: IoBuffer,
         checksum: Checksum,
     ) -> (IoBuffer, Result<StoredExtent, Error>) {
-        if buffer.is_empty() || crc32c::crc32c(buffer.as_slice()) != checksum.0 {
+        if buffer.is_empty() || daos_crc::crc32c(buffer.as_slice()) != checksum.0 {
             let error = Error::BadChecksum { place: "data to be written", position: 0 };
             return (buffer, Err(error));
         }

@@ -42,7 +42,7 @@ pub(crate) fn with_container<R: 'static, F: Future<Output = R> + 'static>(
 
 /// Changes keys of a KV, or dkeys of a document with three akeys each.
 pub(crate) fn change(container: &Container<SimEnv>, id: ObjectId, keys: Range<u64>, epoch: Epoch) {
-    let value = Some(Value::Inline(b"value", Checksum(crc32c::crc32c(b"value"))));
+    let value = Some(Value::Inline(b"value", Checksum(daos_crc::crc32c(b"value"))));
     let akeys =
         [&b"one"[..], b"two", b"three"].map(|akey| AkeyUpdate { akey, data: AkeyData::Single(value) });
     for key in keys {

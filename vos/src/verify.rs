@@ -374,7 +374,7 @@ impl<'h> Checker<'h> {
         }
         if let Some(key) = self.note(key_of(self.heap, place)) {
             self.report.arena_bytes_verified += key.len() as u64;
-            if crc32c::crc32c(key) != record.checksum {
+            if daos_crc::crc32c(key) != record.checksum {
                 self.corrupt("checksum mismatch in key", place);
             }
         }
@@ -420,7 +420,7 @@ impl<'h> Checker<'h> {
                     }
                     let bytes = versions::inline_bytes(checker.heap, place)?;
                     checker.report.arena_bytes_verified += length;
-                    if crc32c::crc32c(bytes) != version.checksum {
+                    if daos_crc::crc32c(bytes) != version.checksum {
                         checker.corrupt("checksum mismatch in value", place);
                     }
                 }

@@ -67,24 +67,13 @@ pub fn spawn_joined<S: Spawn, T: 'static>(
 }
 
 /// Waits for both results, without allocating.
-pub async fn both<A, B>(first: impl Future<Output = A>, second: impl Future<Output = B>) -> (A, B) {
-    let (mut first, mut second) = (pin!(first), pin!(second));
-    let (mut a, mut b) = (None, None);
-    poll_fn(|context| {
-        if a.is_none()
-            && let Poll::Ready(value) = first.as_mut().poll(context)
-        {
-            a = Some(value);
-        }
-        if b.is_none()
-            && let Poll::Ready(value) = second.as_mut().poll(context)
-        {
-            b = Some(value);
-        }
-        if a.is_some() && b.is_some() { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    (a.expect("it is done"), b.expect("it is done"))
+#[inline]
+pub fn both<A, B>(
+    first: impl Future<Output = A>,
+    second: impl Future<Output = B>,
+) -> impl Future<Output = (A, B)> {
+    // An `async fn` would hold each future twice: as its argument, and pinned.
+    futures_util::future::join(first, second)
 }
 
 /// Waits for all results; they come in the order of the futures.

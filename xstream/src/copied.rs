@@ -334,6 +334,10 @@ impl<F: MediaFile> MediaFile for CopiedFile<F> {
         self.own.is_on_drives()
     }
 
+    fn is_in_memory(&self) -> bool {
+        self.own.is_in_memory()
+    }
+
     fn flushes_durable_writes(&self) -> bool {
         self.own.flushes_durable_writes()
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{FabricCounters, Groups, IoBuffer, TooManyGroups};
 
 /// A peer of this endpoint: a slot and its generation, so that a number is never used for two peers.
-/// Fabrics leave the top bit 0: [`Pair`](crate::Pair) marks its second fabric's peers with it.
+/// Fabrics leave the top two bits 0. [`Pair`](crate::Pair) marks its second fabric's peers with the first, and the network with the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerId(pub u64);
 
@@ -98,7 +98,7 @@ pub enum Access {
 )]
 #[repr(C)]
 pub struct RemoteBuffer {
-    /// Random key, chosen for this exposure.
+    /// Chosen for this exposure. It is random where other peers could use it.
     pub key: u64,
     /// Where the buffer starts, in the fabric's terms. Nobody else changes it: a transfer says how much it skips.
     pub offset: u64,
@@ -125,7 +125,7 @@ pub trait Fabric: 'static {
     /// Finds or makes the peer at `address`. The connection itself may come about with the first message.
     fn connect(&self, address: &Address) -> impl Future<Output = Result<PeerId, FabricError>>;
 
-    /// Hands each fabric's name (`local`, `ofi`) and counters to `visit`; an endpoint that joins several calls it for each. Cheap,
+    /// Hands each fabric's name (`local`, `socket`, `ofi`) and counters to `visit`; an endpoint that joins several calls it for each. Cheap,
     /// but not meant for every request.
     fn visit_counters(&self, visit: &mut dyn FnMut(&'static str, FabricCounters)) {
         let _ = visit;
@@ -175,6 +175,12 @@ pub trait Fabric: 'static {
     fn is_stalled(&self, peer: PeerId) -> bool {
         let _ = peer;
         false
+    }
+
+    /// Says that nobody waits for the next message to `peer`. It may leave with the one after it, or a few polls later.
+    /// Without either it leaves within a quarter of a second. A fabric that wraps another one must pass this on.
+    fn expect_more(&self, peer: PeerId) {
+        let _ = peer;
     }
 
     /// Sends the concatenation of `parts` as one message, and copies it before it returns. [`FabricError::Busy`] means

@@ -146,6 +146,11 @@ pub trait MediaFile: Clone + 'static {
         false
     }
 
+    /// Whether its bytes lie in memory, so that several writes cost no more than one of their length.
+    fn is_in_memory(&self) -> bool {
+        false
+    }
+
     /// Whether a durable write costs a flush of the device.
     fn flushes_durable_writes(&self) -> bool {
         true

@@ -60,6 +60,10 @@ impl<F: Fabric> Fabric for Option<F> {
         self.as_ref().is_some_and(|fabric| fabric.prefers_batches(peer))
     }
 
+    fn expect_more(&self, peer: PeerId) {
+        self.iter().for_each(|fabric| fabric.expect_more(peer));
+    }
+
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         self.as_ref().ok_or(FabricError::PeerGone)?.send(peer, parts)
     }

@@ -150,6 +150,14 @@ impl<A: Fabric, B: Fabric> Fabric for Pair<A, B> {
         }
     }
 
+    #[inline]
+    fn expect_more(&self, peer: PeerId) {
+        match split(peer) {
+            First(peer) => self.first.expect_more(peer),
+            Second(peer) => self.second.expect_more(peer),
+        }
+    }
+
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {
         match split(peer) {
             First(peer) => self.first.send(peer, parts),

@@ -226,6 +226,10 @@ impl<F: MediaFile> MediaFile for MountedFile<F> {
         matches!(self, Self::Volume(_))
     }
 
+    fn is_in_memory(&self) -> bool {
+        matches!(self, Self::Base(file) if file.is_in_memory())
+    }
+
     fn flushes_durable_writes(&self) -> bool {
         match self {
             Self::Base(file) => file.flushes_durable_writes(),

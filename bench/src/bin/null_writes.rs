@@ -23,11 +23,11 @@ use daos_dsm::{
     rpc::{module, object_procedure},
 };
 use daos_xstream::{
-    Address, Env, Fabric, FabricError, SplitMix64, join_all,
+    Address, Env, Fabric, join_all,
     rpc::{Endpoint, EndpointConfig, Request, Responder, Service},
 };
-use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use daos_xstream_secure::{BulkEncryption, Keys, Secret, Secure};
+use daos_xstream_socket::{SocketConfig, SocketFabric};
 use daos_xstream_uring::{Config, Shutdown, now};
 
 const MIB: usize = 1 << 20;
@@ -62,11 +62,10 @@ impl<E: Env> Service<E> for NullTarget {
 
 /// Runs so many null targets until the process ends. Each sends its addresses.
 fn serve(targets: u32, secret: &Secret, addresses: &Sender<Vec<Address>>) {
-    let open = |core: daos_xstream::CoreId| {
-        let config = OfiConfig::server("tcp://127.0.0.1:0".parse()?);
-        let below = OfiFabric::open(config, now, SplitMix64::new(core.0.into()))?;
+    let open = |_| {
+        let below = SocketFabric::open(SocketConfig::server(([127, 0, 0, 1], 0).into()), now)?;
         let fabric = Secure::new(below, Keys::Engine(secret.clone()), now, |_| None);
-        Ok::<_, FabricError>(fabric.with_bulk_encryption(BulkEncryption::Required))
+        Ok::<_, std::io::Error>(fabric.with_bulk_encryption(BulkEncryption::Required))
     };
     daos_xstream_uring::run(&Config::new(targets, std::env::temp_dir()), &Shutdown::new(), open, |env| {
         Endpoint::new(&env, EndpointConfig::default()).register(Rc::new(NullTarget));

@@ -4,11 +4,12 @@ use std::{
     ffi::c_int,
     future::{Future, poll_fn},
     panic::{AssertUnwindSafe, catch_unwind},
-    pin::pin,
     ptr,
     rc::Rc,
     task::Poll,
 };
+
+use futures_util::FutureExt;
 
 use crate::{
     events::{Event, Flight, note_unlaunched},
@@ -33,13 +34,8 @@ pub fn guarded(style: Style, call: impl FnOnce() -> Result<(), Fault>) -> c_int 
 }
 
 /// A future that fails if it panics. Else nobody would hear of it, and others would wait for what it was to do.
-async fn caught<T>(future: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
-    let mut future = pin!(future);
-    poll_fn(|context| {
-        let poll = AssertUnwindSafe(|| future.as_mut().poll(context));
-        catch_unwind(poll).unwrap_or(Poll::Ready(Err(Fault::MISC)))
-    })
-    .await
+fn caught<T>(future: impl Future<Output = Result<T, Fault>>) -> impl Future<Output = Result<T, Fault>> {
+    AssertUnwindSafe(future).catch_unwind().map(|outcome| outcome.unwrap_or(Err(Fault::MISC)))
 }
 
 /// Makes a call that waits until it is done, or has an event for that. `prepare` looks at the arguments, while they are there;

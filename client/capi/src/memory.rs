@@ -18,7 +18,7 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 const NEW_KEY_BYTES_MAX: usize = 8000;
 
 /// Less memory is copied, which costs no more than its loan.
-const LENT_BYTES_MIN: usize = 64 << 10;
+const LENT_BYTES_MIN: usize = 16 << 10;
 
 /// `d_iov_t`.
 #[derive(Clone, Copy)]

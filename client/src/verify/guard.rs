@@ -154,8 +154,13 @@ impl<T: Store> TargetObjects for Guard<T> {
         self.ask(at.ordinal, self.targets.begin_use(at, user)).await
     }
 
-    async fn end_uses(&self, at: ObjectAddress, uses: &[(ObjectId, u64)]) -> Result<(), DsrError> {
-        self.ask(at.ordinal, self.targets.end_uses(at, uses)).await
+    async fn end_uses(
+        &self,
+        at: ObjectAddress,
+        uses: &[(ObjectId, u64)],
+        may_wait: bool,
+    ) -> Result<(), DsrError> {
+        self.ask(at.ordinal, self.targets.end_uses(at, uses, may_wait)).await
     }
 
     async fn refresh_map(&self) -> Result<(), DsrError> {

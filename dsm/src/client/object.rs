@@ -484,9 +484,19 @@ impl<E: Env> ObjectIo<E> {
     }
 
     /// Uses some objects no more, all of which the target of `at` serves. Each comes with its user's number.
-    pub async fn end_uses(&self, at: ObjectAddress, uses: &[(ObjectId, u64)]) -> Result<(), DsmError> {
+    ///
+    /// If it `may_wait`, the request may leave with the next one, or a quarter of a second later.
+    pub async fn end_uses(
+        &self,
+        at: ObjectAddress,
+        uses: &[(ObjectId, u64)],
+        may_wait: bool,
+    ) -> Result<(), DsmError> {
         // A change that was given up could begin a use again after its end.
         drop(OrderedCall::begin(self.container.caller().endpoint()).await);
+        if let Some(hold) = self.shared.ways.hold(at.ordinal as usize).filter(|_| may_wait) {
+            daos_xstream::Fabric::expect_more(self.env().fabric(), hold.peer());
+        }
         let mut told = Ok(());
         for uses in uses.chunks(USES_AT_ONCE) {
             let encode = |body: &mut Vec<u8>, _| {

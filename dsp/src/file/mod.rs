@@ -347,9 +347,11 @@ impl<T: Store> File<T> {
             shared.uses.end_use(file.object).await;
             let _ = file.store_size_timed(Times::Others, true, 0).await;
         }
-        let object = file.object;
+        // Others wait for the end of a promise, and the last writer of a marked file looks for other uses.
+        let (object, may_wait) =
+            (file.object, file.state.phase() == Phase::Clean && file.promise().is_none());
         drop(file);
-        shared.uses.end_use_at_once(object).await;
+        shared.uses.end_use_at_once(object, may_wait).await;
         Ok(())
     }
 }

@@ -204,15 +204,18 @@ impl<T: Store> OpenFile<T> {
         let head = self.first_block().saturating_sub(offset).min(room.len() as u64) as usize;
         let mut promise = self.promise().filter(|promise| promise.has_first || head == 0);
         let before = promise.as_ref().map_or(self.changed.get(), |promise| promise.entry.inode.changed);
-        let (data, content) = (self.read_array((offset, head), room), self.content_to_read(head > 0));
+        // A promise makes the entry's future a rare one, and each read would move its bytes.
+        let content = || Box::pin(self.content_to_read(head > 0));
         let ((mut room, read), content) = match when {
-            EntryRead::Beside if promise.is_none() => both(data, content).await,
+            EntryRead::Beside if promise.is_none() => {
+                Box::pin(async { both(self.read_array((offset, head), room), content()).await }).await
+            }
             _ => {
-                let data = data.await;
+                let data = self.read_array((offset, head), room).await;
                 promise = promise.filter(|promise| self.holds(promise));
                 match &promise {
                     Some(promise) => (data, Ok(Content::of(&promise.entry, head > 0))),
-                    None => (data, content.await),
+                    None => (data, content().await),
                 }
             }
         };
@@ -231,7 +234,7 @@ impl<T: Store> OpenFile<T> {
             true => Ok(content.size.max(end)),
             // The stored size may lag behind the array, but is never beyond the file's end.
             false if end <= content.size => Ok(content.size),
-            false => self.exact_size(&content).await,
+            false => Box::pin(self.exact_size(&content)).await,
         };
         let size = match size {
             Ok(size) => size,

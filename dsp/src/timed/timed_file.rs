@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Most bytes that come together if some of them lie in the first block of a file and others in its array.
-const TOGETHER_BYTES_MAX: usize = 64 << 10;
+pub(crate) const TOGETHER_BYTES_MAX: usize = 64 << 10;
 
 /// Whether a change was made. False: what it was built upon has changed.
 pub(crate) fn has_held(changed: Result<(), FsError>) -> Result<bool, FsError> {

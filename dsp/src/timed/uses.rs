@@ -175,12 +175,14 @@ pub(crate) struct Uses<T> {
     /// Requests have left, or were answered.
     told: Notify,
     count: Cell<u64>,
+    /// The file that was closed last, if the end of its use may wait.
+    unhurried: Cell<Option<ObjectId>>,
 }
 
 impl<T: Store> Uses<T> {
     pub(crate) fn new(targets: T, random: u64) -> Rc<Self> {
-        let (known, ended, abandoned, outboxes, told, count) = Default::default();
-        Rc::new(Self { targets, random, known, ended, abandoned, outboxes, told, count })
+        let (known, ended, abandoned, outboxes, told, count, unhurried) = Default::default();
+        Rc::new(Self { targets, random, known, ended, abandoned, outboxes, told, count, unhurried })
     }
 
     /// The use of a file that lasts already.
@@ -328,7 +330,7 @@ impl<T: Store> Uses<T> {
                 return Ok(());
             }
             let at = ObjectAddress { map_version: placement.map_version(), ..at };
-            match self.targets.end_uses(at, &[(at.object, number)]).await {
+            match self.targets.end_uses(at, &[(at.object, number)], false).await {
                 Err(DsrError::StaleMap { .. }) => {}
                 ended => return ended,
             }
@@ -343,8 +345,9 @@ impl<T: Store> Uses<T> {
             }
             // Whoever waits for that runs after the request has left.
             self.told.notify_all();
+            let may_wait = ended.len() == 1 && self.unhurried.take() == Some(ended[0].0);
             while let Ok(home) = self.home_of(ended[0].0)
-                && let Err(DsrError::StaleMap { .. }) = self.targets.end_uses(home, &ended).await
+                && let Err(DsrError::StaleMap { .. }) = self.targets.end_uses(home, &ended, may_wait).await
             {
             }
             ended.iter().for_each(|(object, _)| self.forget_closed(*object));
@@ -353,7 +356,9 @@ impl<T: Store> Uses<T> {
     }
 
     /// Returns when the end of the use of `object` is on its way: a program that has closed a file may do nothing else for long.
-    pub(crate) async fn end_use_at_once(self: &Rc<Self>, object: ObjectId) {
+    /// An end that `may_wait` holds nobody up, and shares the send of the next request.
+    pub(crate) async fn end_use_at_once(self: &Rc<Self>, object: ObjectId, may_wait: bool) {
+        self.unhurried.set(may_wait.then_some(object));
         self.end_uses_soon();
         while self.has_to_be_sent(object) {
             self.told.notified().await;

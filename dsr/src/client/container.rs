@@ -548,8 +548,13 @@ impl<E: Env> TargetObjects for Container<E> {
         self.commit_steps(steps, false, sole).await
     }
 
-    async fn end_uses(&self, at: ObjectAddress, uses: &[(ObjectId, u64)]) -> Result<(), DsrError> {
-        Ok(self.objects.end_uses(at, uses).await?)
+    async fn end_uses(
+        &self,
+        at: ObjectAddress,
+        uses: &[(ObjectId, u64)],
+        may_wait: bool,
+    ) -> Result<(), DsrError> {
+        Ok(self.objects.end_uses(at, uses, may_wait).await?)
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {

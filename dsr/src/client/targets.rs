@@ -459,10 +459,13 @@ pub trait TargetObjects: Clone + 'static {
     }
 
     /// Uses some objects no more, all of which the target of `at` serves. Each comes with its user's number.
+    ///
+    /// If it `may_wait`, the request may leave with the next one, or a quarter of a second later.
     fn end_uses(
         &self,
         at: ObjectAddress,
         uses: &[(ObjectId, u64)],
+        may_wait: bool,
     ) -> impl Future<Output = Result<(), DsrError>>;
 
     /// Starts something for which nobody waits. The end of the client is its end.

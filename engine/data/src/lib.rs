@@ -20,13 +20,13 @@ use daos_xstream::{
     rpc::{Endpoint, EndpointConfig},
 };
 use daos_xstream_local::LocalFabric;
-use daos_xstream_ofi::OfiFabric;
+use daos_xstream_network::Network;
 use daos_xstream_secure::Secure;
 use daos_xstream_uring::{Config, Shutdown, UringEnv, WorldError};
 use uuid::Uuid;
 
 /// What an xstream is reached by. The cheaper one to poll comes first.
-pub type NodeFabric = Pair<Option<LocalFabric>, Option<Secure<OfiFabric>>>;
+pub type NodeFabric = Pair<Option<LocalFabric>, Option<Secure<Network>>>;
 
 /// The world that the engine's services run in.
 pub type NodeEnv = UringEnv<NodeFabric>;

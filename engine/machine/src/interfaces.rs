@@ -35,7 +35,7 @@ pub struct InterfaceAddress {
     pub address: IpAddr,
     /// Length of its subnet's prefix.
     pub prefix_bits: u8,
-    /// The libfabric providers that work there, best first.
+    /// The providers that work there, best first.
     pub providers: Vec<String>,
 }
 

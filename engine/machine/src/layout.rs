@@ -10,7 +10,13 @@ use std::{cmp::Reverse, net::IpAddr, path::PathBuf};
 use crate::{Drive, Interface, InterfaceAddress, NumaNode};
 
 /// The provider that works on every IP network.
-pub const PROVIDER_USUAL: &str = "tcp;ofi_rxm";
+pub const PROVIDER_USUAL: &str = "socket";
+
+/// A provider as a server file names it.
+pub fn shown_provider(provider: &str) -> String {
+    if provider == PROVIDER_USUAL { provider.to_owned() } else { format!("ofi+{provider}") }
+}
+
 /// More targets than that on one engine are for those who have measured it.
 const TARGETS_MAX: u32 = 16;
 const GIB: u64 = 1 << 30;
@@ -73,7 +79,7 @@ impl Machine {
         let near = self.addresses().filter(|(interface, at)| {
             interface.numa_node == Some(node)
                 && at.reaches(address)
-                && at.providers.iter().any(|own| own == provider)
+                && (provider == PROVIDER_USUAL || at.providers.iter().any(|own| own == provider))
         });
         near.min_by_key(|(interface, _)| Reverse(interface.megabits_per_second)).map(|(_, at)| at.address)
     }
@@ -93,7 +99,9 @@ pub fn targets_for(cores: u32) -> u32 {
 /// One engine for each NUMA node that has some of the `chosen` drives.
 pub fn propose(machine: &Machine, chosen: &[Drive], address: IpAddr) -> Layout {
     let card = machine.addresses().find(|(_, at)| at.address == address);
-    let provider = card.and_then(|(_, at)| at.providers.first()).map_or(PROVIDER_USUAL, String::as_str);
+    let best = card.and_then(|(_, at)| at.providers.first());
+    let provider =
+        best.filter(|provider| provider.starts_with("verbs")).map_or(PROVIDER_USUAL, String::as_str);
     let nodes: Vec<_> =
         machine.nodes.iter().copied().filter(|node| node.cores > 0 && node.memory_bytes > 0).collect();
     let mut groups = group(&nodes, chosen);

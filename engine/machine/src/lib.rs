@@ -19,5 +19,5 @@ mod sysfs;
 pub use contents::{Contents, contents, occupant};
 pub use drives::{Drive, DriveKind, drive_at, drives};
 pub use interfaces::{Interface, InterfaceAddress, interfaces, own_addresses};
-pub use layout::{EngineLayout, Layout, Machine, PROVIDER_USUAL, propose, targets_for};
+pub use layout::{EngineLayout, Layout, Machine, PROVIDER_USUAL, propose, shown_provider, targets_for};
 pub use numa::{NumaNode, numa_nodes};

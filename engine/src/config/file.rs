@@ -5,6 +5,7 @@ use std::{path::Path, time::Duration};
 use daos_dsm_target::ScrubConfig;
 use daos_types::input::Limit;
 use daos_vos::ScrubRate;
+use daos_xstream_network::SOCKET;
 use daos_xstream_secure::BulkEncryption;
 
 use super::{
@@ -92,6 +93,23 @@ fn normalise(file: &mut ServerFile, report: &mut Report) {
     file.control_log_mask =
         report.take(log_filter(&file.control_log_mask, "control_log_mask")).unwrap_or_default();
     file.provider = provider(&file.provider.to_ascii_lowercase(), report);
+    match file.listen_on_sockets {
+        Some(false) if file.provider == SOCKET => {
+            report.problem(
+                "listen_on_sockets",
+                "the provider `socket` has no other way",
+                "leave the key out",
+            );
+        }
+        Some(true) if file.provider != SOCKET && !daos_xstream_ofi::has_ip_addresses(&file.provider) => {
+            report.problem(
+                "listen_on_sockets",
+                format!("the provider {} has no IP addresses", file.provider),
+                "leave the key out",
+            );
+        }
+        _ => {}
+    }
     if let Some(copies) = file.copies.filter(|copies| *copies > COPIES_MAX) {
         report.problem("copies", format!("`copies: {copies}`"), format!("choose between 0 and {COPIES_MAX}"));
     }
@@ -115,6 +133,12 @@ fn normalise(file: &mut ServerFile, report: &mut Report) {
     } else if file.engines.len() > 1 {
         file.fault_path = Some(hardware::host_name());
     }
+}
+
+/// Whether sockets listen beside libfabric.
+fn has_sockets(file: &ServerFile) -> bool {
+    file.provider != SOCKET
+        && file.listen_on_sockets.unwrap_or(file.provider == daos_xstream_ofi::DEFAULT_PROVIDER)
 }
 
 /// libfabric's name for a provider in DAOS's spelling.
@@ -186,7 +210,12 @@ fn engine(file: &ServerFile, number: usize, section: &EngineSection, report: &mu
         memory_budget: budget.max(TARGET_MEMORY_BYTES_MIN * u64::from(targets)),
         fabrics: Fabrics {
             local: true,
-            network: Some(Network { provider: file.provider.clone(), host, port }),
+            network: Some(Network {
+                provider: file.provider.clone(),
+                has_sockets: has_sockets(file),
+                host,
+                port,
+            }),
         },
         telemetry_port: file
             .telemetry_port

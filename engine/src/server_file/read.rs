@@ -74,6 +74,7 @@ fn file(mut keys: Section<'_>) -> ServerFile {
     let mut file = ServerFile {
         name: keys.optional("name").unwrap_or_else(default_system),
         provider: keys.optional("provider").unwrap_or_else(|| daos_xstream_ofi::DEFAULT_PROVIDER.into()),
+        listen_on_sockets: keys.optional("listen_on_sockets"),
         socket_dir: keys.optional("socket_dir"),
         telemetry_port: keys.optional("telemetry_port"),
         telemetry_password_file: keys.optional("telemetry_password_file"),

@@ -12,7 +12,7 @@ use daos_types::Checksum;
 use daos_umem::{DEFERRED_BYTES_MAX, DiskAlarm, Store};
 use daos_xstream::{BLOCK_BYTES, CLUSTER_BYTES, Durability, Env, IoBuffer, MediaError, MediaFile};
 
-use super::{BLOCK, BlockTier, Reservation, StoredExtent, UnderWay};
+use super::{BlockTier, Reservation, StoredExtent, UnderWay};
 use crate::{Error, FULL_DISK, Pool, error::from_media};
 
 /// When stored bytes have to be durable.
@@ -41,7 +41,7 @@ impl<E: Env> BlockTier<E> {
         (chunk_bytes, chunk_offset): (u32, u64),
         checksums: Box<[Checksum]>,
     ) -> (IoBuffer, Result<StoredExtent, Error>) {
-        let position = reservation.0.room.borrow().as_ref().map_or(0, |room| room.extent().start * BLOCK);
+        let position = reservation.position();
         let (length, padded) = (buffer.len(), buffer.len().next_multiple_of(BLOCK_BYTES));
         if length < padded {
             buffer.set_len(padded);
@@ -96,7 +96,7 @@ impl<E: Env> BlockTier<E> {
 
     /// A write that fails takes those with it that are under way: its flush may have covered their bytes. That holds for a full disk
     /// too, because a page cache drops what it could not write.
-    async fn write_at(
+    pub(super) async fn write_at(
         &self,
         (env, store): (&E, &Store<E>),
         position: u64,

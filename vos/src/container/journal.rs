@@ -164,7 +164,7 @@ impl<'a, E: Env> Journal<'a, E> {
             for (key, value) in changes {
                 if self.get(key)? != *value {
                     let value =
-                        value.as_deref().map(|bytes| Value::Inline(bytes, Checksum(crc32c::crc32c(bytes))));
+                        value.as_deref().map(|bytes| Value::Inline(bytes, Checksum(daos_crc::crc32c(bytes))));
                     updates.push(KeyUpdate { key, value });
                 }
             }

@@ -206,7 +206,7 @@ fn copy_of(
             return Checksum(recorded[(first + index) as usize]);
         }
         let (from, to) = ((chunk.start - piece.start) as usize, (chunk.end - piece.start) as usize);
-        Checksum(crc32c::crc32c(&bytes[from..to]))
+        Checksum(daos_crc::crc32c(&bytes[from..to]))
     });
     let checksums = checksums.collect();
     Ok((bytes, owner.chunk_bytes, checksums))
@@ -434,7 +434,7 @@ fn merge_two(
         let index = checksums.len() - 1;
         let seam = chunk_range(&range, chunk_bytes, index as u64);
         let (from, to) = ((seam.start - range.start) as usize, (seam.end - range.start) as usize);
-        checksums[index] = Checksum(crc32c::crc32c(&bytes[from..to]));
+        checksums[index] = Checksum(daos_crc::crc32c(&bytes[from..to]));
         checksums.extend_from_slice(&others[1..]);
     }
     unlink_keeping_blocks(editor, head_place, left_place)?;

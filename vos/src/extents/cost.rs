@@ -161,7 +161,7 @@ pub(super) fn put(container: &Container<World>, range: std::ops::Range<u64>, epo
     while at < range.end {
         let end = ((at / chunk + 1) * chunk).min(range.end);
         let part = &bytes[(at - range.start) as usize..(end - range.start) as usize];
-        sums.push(Checksum(crc32c::crc32c(part)));
+        sums.push(Checksum(daos_crc::crc32c(part)));
         at = end;
     }
     let data = ExtentData::Inline(&bytes, Checksums { chunk_bytes: 1 << 20, chunks: &sums });

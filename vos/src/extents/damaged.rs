@@ -20,7 +20,7 @@ fn object() -> ObjectId {
 
 fn write(container: &Container<SimEnv>, start: u64, epoch: u64, fill: u8) -> Result<(), Error> {
     let bytes = [fill; 64];
-    let checksums = [Checksum(crc32c::crc32c(&bytes))];
+    let checksums = [Checksum(daos_crc::crc32c(&bytes))];
     let data = ExtentData::Inline(&bytes, Checksums { chunk_bytes: 4096, chunks: &checksums });
     let update = Update::Array(&[ExtentUpdate { offset: start, data }]);
     container.update(object(), Epoch(epoch), WRITER, Conflict::LastWins, &update).map(drop)

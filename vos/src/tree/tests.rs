@@ -29,7 +29,7 @@ impl Fixture {
         let header = KeyRecord {
             parent: 0,
             root: 0,
-            checksum: crc32c::crc32c(key),
+            checksum: daos_crc::crc32c(key),
             shape: KeyRecord::shape(key.len(), 0, false, Kind::Key),
         };
         let record = memory::allocate(tx, KEY_RECORD_BYTES + key.len() as u64).expect("room");

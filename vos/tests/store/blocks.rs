@@ -377,3 +377,41 @@ fn a_write_that_finds_the_disk_full_takes_those_under_way_with_it() {
     }
     assert!(overlaps > 0, "the refusal never came first");
 }
+
+#[test]
+fn an_extent_that_arrives_in_pieces_is_checked_and_survives_a_crash() {
+    let data = bytes(2 * daos_vos::PIECE_BYTES + 5000, 3);
+    let range = 8192..8192 + data.len() as u64;
+    let (sent, place) = (data.clone(), range.clone());
+    let (simulation, node) = run(1, move |env| async move {
+        let (pool, container) = create(&env).await;
+        let chunks = sums(place.start, &sent, 4096);
+        let store = async |range, flipped: Option<usize>| {
+            let mut bytes = sent.clone();
+            flipped.into_iter().for_each(|at| bytes[at] ^= 1);
+            let mut pieces = bytes.chunks(daos_vos::PIECE_BYTES);
+            let next = async || Ok::<_, Error>(IoBuffer::copy_of(pieces.next().unwrap()));
+            pool.store_arriving(range, Checksums { chunk_bytes: 4096, chunks: &chunks }, next).await
+        };
+        assert!(store(place.start + 1..place.end + 1, None).await.unwrap().is_none());
+        // More than the tier holds, unless each gives its blocks back.
+        for flipped in [0, 1, 200_000, 200_001, sent.len() - 1] {
+            assert!(matches!(store(place.clone(), Some(flipped)).await, Err(Error::BadChecksum { .. })));
+        }
+        let stored = store(place.clone(), None).await.unwrap().unwrap();
+        let update =
+            Update::Array(&[ExtentUpdate { offset: place.start, data: ExtentData::Stored(&stored) }]);
+        let _ = container
+            .update(object(ObjectType::Array), Epoch(1), WRITER, Conflict::LastWins, &update)
+            .unwrap();
+        let _ = pool.flush().await.unwrap();
+    });
+    node.kill(Loss::Power);
+    node.restart();
+    let found = simulation.block_on(&node, move |env| async move {
+        let pool = Pool::open(&env, "pool").await.unwrap();
+        assert!(pool.verify().await.unwrap().is_sound());
+        read(&pool, &pool.container_open(CONTAINER).unwrap(), range, 1).await
+    });
+    assert!(found.unwrap() == data);
+}

@@ -35,7 +35,7 @@ pub fn encode(owner: Uuid, position: Position, payload: &[u8]) -> IoBuffer {
     bytes[24..32].copy_from_slice(&position.generation.to_le_bytes());
     bytes[32..40].copy_from_slice(&position.sequence.to_le_bytes());
     bytes[HEADER_BYTES..][..payload.len()].copy_from_slice(payload);
-    let checksum = crc32c::crc32c(&bytes[4..HEADER_BYTES + payload.len()]);
+    let checksum = daos_crc::crc32c(&bytes[4..HEADER_BYTES + payload.len()]);
     bytes[..4].copy_from_slice(&checksum.to_le_bytes());
     frame
 }
@@ -54,5 +54,5 @@ pub fn header(owner: Uuid, block: &[u8]) -> Option<(Position, usize)> {
 pub fn decode(owner: Uuid, bytes: &[u8]) -> Option<(Position, &[u8])> {
     let (position, length) = header(owner, bytes)?;
     let bytes = bytes.get(..HEADER_BYTES + length)?;
-    (bytes[..4] == crc32c::crc32c(&bytes[4..]).to_le_bytes()).then(|| (position, &bytes[HEADER_BYTES..]))
+    (bytes[..4] == daos_crc::crc32c(&bytes[4..]).to_le_bytes()).then(|| (position, &bytes[HEADER_BYTES..]))
 }

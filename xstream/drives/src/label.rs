@@ -85,7 +85,7 @@ impl Label {
     }
 
     fn parse_copy(block: &[u8; BLOCK_BYTES]) -> Result<Self, LabelError> {
-        if block[8..12] != crc32c::crc32c(&block[12..]).to_le_bytes() {
+        if block[8..12] != daos_crc::crc32c(&block[12..]).to_le_bytes() {
             return Err(LabelError::Damaged);
         }
         let version = u32::from_le_bytes([block[12], block[13], block[14], block[15]]);
@@ -103,7 +103,7 @@ impl Label {
         block[..8].copy_from_slice(MAGIC);
         block[12..16].copy_from_slice(&VERSION.to_le_bytes());
         postcard::to_slice(self, &mut block[16..]).expect("a label fits into a block");
-        let checksum = crc32c::crc32c(&block[12..]);
+        let checksum = daos_crc::crc32c(&block[12..]);
         block[8..12].copy_from_slice(&checksum.to_le_bytes());
         IoBuffer::copy_of(&block.repeat(2))
     }

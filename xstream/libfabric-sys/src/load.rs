@@ -65,6 +65,12 @@ pub fn load() -> Result<(), LoadError> {
     LOADED.get_or_init(open).as_ref().map(drop).map_err(LoadError::clone)
 }
 
+/// Whether anybody in this process has loaded libfabric.
+pub fn is_in_process() -> bool {
+    // SAFETY: the name ends with a zero byte, and nothing is loaded. The reference that a success takes keeps the library for good.
+    !unsafe { libc::dlopen(LIBRARY.as_ptr(), libc::RTLD_LAZY | libc::RTLD_NOLOAD) }.is_null()
+}
+
 fn library() -> &'static Library {
     match LOADED.get_or_init(open) {
         Ok(library) => library,

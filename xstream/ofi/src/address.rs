@@ -1,8 +1,9 @@
 //! Socket addresses in the three forms that are needed: text, Rust's, and the bytes libfabric exchanges.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket};
 
-use daos_xstream::{Address, FabricError};
+use daos_xstream::FabricError;
+pub(crate) use daos_xstream_socket::resolve;
 
 /// Longest address of any provider that is accepted from a peer.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
@@ -54,24 +55,6 @@ pub(crate) fn from_bytes(bytes: &[u8]) -> Option<SocketAddr> {
 pub(crate) fn is_callable(address: SocketAddr) -> bool {
     let ip = address.ip();
     address.port() != 0 && !ip.is_unspecified() && !ip.is_multicast() && ip != Ipv4Addr::BROADCAST
-}
-
-/// The socket address that `address` names. Looks a host name up, which may block: names belong into configuration that
-/// is read once.
-pub(crate) fn resolve(address: &Address) -> Result<SocketAddr, FabricError> {
-    let rest = address.rest();
-    if let Ok(numeric) = rest.parse() {
-        return Ok(numeric);
-    }
-    let bad = |reason: &str| FabricError::BadAddress(format!("{address}: {reason}"));
-    match rest.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {}
-        _ => return Err(bad("not of the form HOST:PORT")),
-    }
-    rest.to_socket_addrs()
-        .ok()
-        .and_then(|mut found| found.next())
-        .ok_or_else(|| bad("the host has no address"))
 }
 
 /// The address of this machine from which packets to `peer` leave, with port 0: what a client binds to. Sends nothing.
@@ -135,7 +118,7 @@ mod tests {
     #[test]
     fn text_that_names_no_port_is_refused() {
         for rest in ["127.0.0.1", "127.0.0.1:", "127.0.0.1:x", "127.0.0.1:70000", ":5"] {
-            let address: Address = format!("tcp://{rest}").parse().unwrap();
+            let address: daos_xstream::Address = format!("tcp://{rest}").parse().unwrap();
             assert!(matches!(resolve(&address), Err(FabricError::BadAddress(_))), "{rest}");
         }
     }

@@ -118,7 +118,7 @@ impl OfiConfig {
 
     /// Whether addresses are socket addresses.
     pub(crate) fn uses_sockets(&self) -> bool {
-        matches!(self.provider.split(';').next(), Some("tcp" | "verbs" | "net" | "sockets" | "udp"))
+        crate::has_ip_addresses(&self.provider)
     }
 
     /// Whether a parked endpoint has to wake up regularly: `sockets` has no wait descriptor, and `ofi_rxd` retransmits only in a poll.

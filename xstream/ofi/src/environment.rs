@@ -5,7 +5,7 @@
 //! * They are set before the first `fi_getinfo` of the process, which is when libfabric reads them, and never afterwards.
 //! * [`BUFFER_BYTES`] is the same in every process of a system: `ofi_rxm` refuses a peer whose buffer size differs.
 
-use std::{env, ffi::OsStr, sync::Once};
+use std::{env, ffi::OsStr, sync::OnceLock};
 
 /// Bytes of one eager buffer of `ofi_rxm`: 16 KiB of body, as much as by shared memory, and room for the headers above it. What does
 /// not fit is fetched from its sender's memory, which costs two messages more.
@@ -53,7 +53,16 @@ enum Keep {
     Never,
 }
 
-static PREPARED: Once = Once::new();
+/// The settings that peers need and that may have come too late.
+static PREPARED: OnceLock<Vec<String>> = OnceLock::new();
+
+/// What to add when a peer does not answer. Another library, such as MPI, may have initialised libfabric without our settings.
+pub(crate) fn doubt() -> String {
+    let late = PREPARED.get().filter(|late| !late.is_empty());
+    late.map_or_else(String::new, |late| {
+        format!(" (the program has loaded libfabric by itself: start it with {})", late.join(" "))
+    })
+}
 
 /// Puts libfabric's settings into the process's environment, once.
 ///
@@ -64,7 +73,8 @@ pub fn prepare_process() {
 }
 
 pub(crate) fn prepare(for_cards: bool) {
-    PREPARED.call_once(|| {
+    PREPARED.get_or_init(|| {
+        let (was_loaded, mut late) = (libfabric_sys::is_in_process(), Vec::new());
         for (name, value, keep) in VARIABLES.iter().chain(CARD_VARIABLES.iter().filter(|_| for_cards)) {
             let present = env::var_os(name);
             let settled = match &present {
@@ -76,7 +86,9 @@ pub(crate) fn prepare(for_cards: bool) {
                 // it in its first fi_getinfo, which in this process comes after this call (every path to it in this crate
                 // goes through here first). For C code in other threads the caller orders this call, as documented.
                 unsafe { env::set_var(name, value) };
+                late.extend((was_loaded && *keep == Keep::Never).then(|| format!("{name}={value}")));
             }
         }
+        late
     });
 }

@@ -12,7 +12,7 @@
 //! * Some providers cannot close a connection. There the fenced memory of a lost peer stays until the endpoint is closed.
 //! * [Lent](IoBuffer::is_lent) memory is never exposed, because its call could not end before the fence. A copy is.
 
-use std::rc::Rc;
+use std::{cell::RefCell, rc::Rc};
 
 use daos_xstream::{Access, FabricError, IoBuffer, PeerId, RemoteBuffer};
 
@@ -26,7 +26,7 @@ use crate::{
 pub struct Exposed {
     // Dropped before `inner`, whose port it uses.
     region: Option<Region>,
-    buffer: Option<Rc<IoBuffer>>,
+    buffer: Option<Rc<RefCell<IoBuffer>>>,
     remote: RemoteBuffer,
     peer: PeerId,
     /// Messages that had come from the peer before.
@@ -139,7 +139,7 @@ impl Exposed {
         let remote = RemoteBuffer { key, offset, length: buffer.len() as u64 };
         Self {
             region,
-            buffer: Some(Rc::new(buffer)),
+            buffer: Some(Rc::new(RefCell::new(buffer))),
             remote,
             peer,
             messages,
@@ -183,7 +183,9 @@ impl Exposed {
     }
 
     fn take_buffer(&mut self) -> Option<IoBuffer> {
-        self.buffer.take().map(|shown| Rc::into_inner(shown).expect("others keep only weak references"))
+        self.buffer
+            .take()
+            .map(|shown| Rc::into_inner(shown).expect("others keep only weak references").into_inner())
     }
 
     /// Whether the peer may have begun a transfer that has not ended: it is there, and has not said a word since.
@@ -211,8 +213,8 @@ impl Exposed {
 ///
 /// Bytes that the peer has reported as written may be read. A hostile peer can write them again at any time, so they are copied once,
 /// and then checked.
-impl AsRef<Rc<IoBuffer>> for Exposed {
-    fn as_ref(&self) -> &Rc<IoBuffer> {
+impl AsRef<Rc<RefCell<IoBuffer>>> for Exposed {
+    fn as_ref(&self) -> &Rc<RefCell<IoBuffer>> {
         self.buffer.as_ref().expect("only the end of an exposure takes its buffer")
     }
 }

@@ -80,6 +80,11 @@ impl OfiFabric {
         self.inner.next_timer(&self.inner.state.borrow())
     }
 
+    /// Whether a peer is still there.
+    pub fn has(&self, peer: PeerId) -> bool {
+        self.inner.state.borrow().peers.get(peer).is_some()
+    }
+
     /// What the endpoint has counted.
     pub fn counters(&self) -> OfiCounters {
         let state = self.inner.state.borrow();
@@ -136,9 +141,7 @@ impl OfiFabric {
                         state.peers.count()
                     )));
                 }
-                if state.peers.count() % 64 == 63 {
-                    crate::raw::sockets::raise_limit_if_half_used(state.peers.count() as u64);
-                }
+                daos_xstream_socket::raise_file_limit_for(state.peers.count());
                 let destination = inner.destination(state, &name)?;
                 let stage = Stage::Introducing { deadline, hello: Some(now) };
                 state.peers.add(&name, destination, stage, inner.rng.next_u64(), now)
@@ -230,7 +233,10 @@ impl Fabric for OfiFabric {
             };
             let state = &mut *self.inner.state.borrow_mut();
             let Some(peer) = state.peers.get_mut(id) else {
-                return Poll::Ready(Err(FabricError::Unreachable(text.clone())));
+                return Poll::Ready(Err(FabricError::Unreachable(format!(
+                    "{text}{}",
+                    crate::environment::doubt()
+                ))));
             };
             if peer.stage == Stage::Established {
                 peer.known = true;

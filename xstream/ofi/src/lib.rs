@@ -48,4 +48,4 @@ pub use counters::{OfiCounters, descriptors_open};
 pub use environment::{BUFFER_BYTES, prepare_process};
 pub use exposure::Exposed;
 pub use fabric::OfiFabric;
-pub use providers::{provider_of, providers_at, scheme_of};
+pub use providers::{has_ip_addresses, provider_of, providers_at, scheme_of};

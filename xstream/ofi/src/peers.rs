@@ -342,8 +342,8 @@ impl Peers {
         self.admit(id);
         let slot = self.slots.get_mut(slot_of(id))?;
         let peer = slot.peer.take_if(|peer| peer.id == id)?;
-        // A slot whose generations are used up is not used again. The top bit of a number stays 0.
-        if slot.generation < u32::MAX >> 1 {
+        // A slot whose generations are used up is not used again. The top two bits of a number stay 0.
+        if slot.generation < u32::MAX >> 2 {
             self.free.push(slot_of(id) as u32);
         }
         if matches!(peer.stage, Stage::Introducing { hello: None, .. }) {

@@ -24,6 +24,11 @@ pub fn provider_of(scheme: &str) -> &str {
     KNOWN.iter().find(|(_, short)| *short == scheme).map_or(scheme, |(name, _)| name)
 }
 
+/// Whether the addresses of a provider are socket addresses.
+pub fn has_ip_addresses(provider: &str) -> bool {
+    matches!(provider.split(';').next(), Some("tcp" | "verbs" | "net" | "sockets" | "udp"))
+}
+
 /// Whether the provider drives an RDMA card, and so pins the memory that it is given.
 pub(crate) fn uses_card(provider: &str) -> bool {
     !matches!(provider.split(';').next(), Some("tcp" | "net" | "sockets" | "udp" | "shm"))

@@ -26,8 +26,16 @@ struct Inner {
     descriptor: Rc<OwnedFd>,
     path: String,
     size: u64,
-    /// `None` with direct I/O.
+    /// `None` with direct I/O, and in memory.
     write_back: Option<WriteBack>,
+    /// It lies on a tmpfs. A flush does nothing there, and the ring would hand each transfer to a thread.
+    is_in_memory: bool,
+}
+
+/// The node of a block device lies on a tmpfs, too, and its bytes do not.
+fn is_in_memory(descriptor: &OwnedFd) -> bool {
+    rustix::fs::fstatfs(descriptor).is_ok_and(|system| system.f_type == libc::TMPFS_MAGIC)
+        && rustix::fs::fstat(descriptor).is_ok_and(|file| file.st_mode & libc::S_IFMT == libc::S_IFREG)
 }
 
 impl UringFile {
@@ -38,11 +46,12 @@ impl UringFile {
         size: u64,
         direct: bool,
     ) -> Self {
-        let write_back = (!direct).then(|| WriteBack::new(ring.clone(), descriptor.clone()));
-        Self { inner: Rc::new(Inner { ring, descriptor, path, size, write_back }) }
+        let is_in_memory = is_in_memory(&descriptor);
+        let write_back = (!direct && !is_in_memory).then(|| WriteBack::new(ring.clone(), descriptor.clone()));
+        Self { inner: Rc::new(Inner { ring, descriptor, path, size, write_back, is_in_memory }) }
     }
 
-    /// Whether transfers bypass the page cache. Where the file system refuses that, they go through it; durability is the
+    /// Whether transfers bypass the page cache, or the file lies in memory. Where the file system refuses that, they go through it; durability is the
     /// same, as it comes from flushes.
     pub fn is_direct(&self) -> bool {
         self.inner.write_back.is_none()
@@ -103,6 +112,19 @@ impl UringFile {
         }
     }
 
+    fn write_blocking(&self, mut offset: u64, mut bytes: &[u8]) -> Result<(), MediaError> {
+        let failed = |errno| Err(media_error(&self.inner.path, "write", errno));
+        while !bytes.is_empty() {
+            match rustix::io::pwrite(self.descriptor(), bytes, offset) {
+                Ok(0) => return failed(libc::ENOSPC),
+                Ok(written) => (offset, bytes) = (offset + written as u64, &bytes[written..]),
+                Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return failed(error.raw_os_error()),
+            }
+        }
+        Ok(())
+    }
+
     /// Starts at once: the transfer goes on, and its buffer lives, whatever becomes of the future.
     fn transfer(
         &self,
@@ -113,12 +135,20 @@ impl UringFile {
         let started = match self.check(offset, buffer.len() as u64) {
             // Nothing to move is no work for the device.
             Ok(()) if buffer.is_empty() => Err((buffer, Ok(()))),
+            Ok(()) if self.inner.is_in_memory && self.inner.ring.may_bypass(buffer.len()) => {
+                let done = match kind {
+                    Kind::Read => self.read_blocking(offset, &mut buffer),
+                    _ => self.write_blocking(offset, buffer.as_slice()),
+                };
+                Err((buffer, done))
+            }
             Ok(()) => {
                 let inner = self.inner.clone();
                 let descriptor = inner.descriptor.clone();
                 // A linked flush could take the error of another write, or miss its own.
                 let (kind, since) = match &inner.write_back {
                     Some(write_back) if kind == Kind::FlushedWrite => (Kind::Write, write_back.ended()),
+                    _ if inner.is_in_memory && kind != Kind::Read => (Kind::Write, 0),
                     _ => (kind, 0),
                 };
                 let transfer = Transfer::new(kind, descriptor.as_raw_fd(), offset, &mut buffer);
@@ -164,8 +194,13 @@ impl MediaFile for UringFile {
     }
 
     fn allocate(&self, bytes: std::ops::Range<u64>) -> impl Future<Output = bool> + 'static {
-        let allocated = self.fallocate(libc::FALLOC_FL_KEEP_SIZE, bytes.start, bytes.end - bytes.start);
-        async move { allocated.await.is_ok() }
+        // Blocks are set aside so that their write can share a flush, and memory has none.
+        let allocate = || self.fallocate(libc::FALLOC_FL_KEEP_SIZE, bytes.start, bytes.end - bytes.start);
+        let allocated = (!self.inner.is_in_memory).then(allocate);
+        async move {
+            let Some(allocated) = allocated else { return false };
+            allocated.await.is_ok()
+        }
     }
 
     fn is_hole(&self, bytes: std::ops::Range<u64>) -> bool {
@@ -209,6 +244,7 @@ impl MediaFile for UringFile {
         let inner = self.inner.clone();
         async move {
             let result = match &inner.write_back {
+                None if inner.is_in_memory => Ok(()),
                 None => sync(&inner.ring, &inner.descriptor, true).await,
                 Some(write_back) => Box::pin(write_back.flush()).await,
             };
@@ -216,9 +252,13 @@ impl MediaFile for UringFile {
         }
     }
 
+    fn is_in_memory(&self) -> bool {
+        self.inner.is_in_memory
+    }
+
     fn flushes_durable_writes(&self) -> bool {
         // Without direct I/O they share their syncs. And a later flush could miss an error that another caller's flush has reported.
-        self.is_direct()
+        self.is_direct() && !self.inner.is_in_memory
     }
 
     fn discard(&self, offset: u64, length: u64) -> impl Future<Output = Result<(), MediaError>> + 'static {

@@ -38,6 +38,11 @@ const DOORBELL: usize = 0;
 /// Marks the user data of the flush that follows a durable write; the rest is the operation's key.
 const FLUSH: u64 = 1 << 62;
 
+/// Bytes that transfers may move without the ring between two rounds, and what each counts at least. A task that never waits for
+/// the ring would keep its core.
+const BYPASS_BYTES: usize = (2 << 20) - 1;
+const BYPASS_BYTES_MIN: usize = 16 << 10;
+
 /// What an operation keeps alive while the kernel works on it, and gives back at its end.
 #[derive(Default)]
 pub(crate) struct Held {
@@ -175,6 +180,8 @@ pub(crate) struct Ring {
     in_flight_max: u32,
     /// Entries of operations that it has completed.
     completed: Cell<u64>,
+    /// What is left of [`BYPASS_BYTES`].
+    bypass_bytes: Cell<usize>,
     counters: Cell<RingCounters>,
     /// How often the kernel is short of something from now on: no test can make it so.
     #[cfg(test)]
@@ -203,6 +210,7 @@ impl Ring {
             in_flight: Cell::new(0),
             in_flight_max,
             completed: Cell::new(0),
+            bypass_bytes: Cell::new(BYPASS_BYTES),
             counters: Cell::default(),
             #[cfg(test)]
             shortages: Cell::default(),
@@ -226,6 +234,12 @@ impl Ring {
     /// Whether nothing is queued or in the kernel's hands.
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.get() == 0 && self.queued.borrow().is_empty()
+    }
+
+    /// Whether the caller may move so many bytes by a plain system call, which does not wait for a device.
+    pub(crate) fn may_bypass(&self, bytes: usize) -> bool {
+        let left = self.bypass_bytes.get().checked_sub(bytes.max(BYPASS_BYTES_MIN));
+        left.inspect(|left| self.bypass_bytes.set(*left)).is_some()
     }
 
     /// Reads or writes the buffer of `held`.
@@ -310,6 +324,7 @@ impl Ring {
 
     /// Takes what has completed, without a system call. Returns how many operations ended.
     pub(crate) fn reap(&self) -> usize {
+        self.bypass_bytes.set(BYPASS_BYTES);
         let mut ended = 0;
         loop {
             let completion = self.uring.borrow_mut().completion().next();

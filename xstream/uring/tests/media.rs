@@ -247,3 +247,28 @@ fn a_range_with_a_written_block_is_no_hole() {
         assert_eq!([0, 1, 2, 3].map(is_hole), [true, false, true, true]);
     });
 }
+
+/// The operations of the ring for a durable write, a flush and a read, and the same for many writes in a row.
+fn ring_operations(root: &Path) -> [u64; 2] {
+    let counted = world(1, root, |env: TestEnv| async move {
+        let file = env.media().open("file", new_file(256, false)).await.unwrap();
+        let before = env.counters().ring.operations;
+        file.write(0, pattern(2, 1), Durability::Durable).await.1.unwrap();
+        file.flush().await.unwrap();
+        let (read, result) = file.read(0, IoBuffer::zeroed(2 * BLOCK_BYTES)).await;
+        assert!(result.is_ok() && read.as_slice() == pattern(2, 1).as_slice());
+        let few = env.counters().ring.operations - before;
+        for _ in 0..16 {
+            file.write(0, pattern(256, 2), Durability::Volatile).await.1.unwrap();
+        }
+        [few, env.counters().ring.operations - before - few]
+    });
+    counted[0]
+}
+
+#[test]
+fn only_memory_passes_the_ring_by_and_not_for_long() {
+    let [few, many] = ring_operations(tempfile::tempdir_in("/dev/shm").unwrap().path());
+    assert!(few == 0 && (1..16).contains(&many), "{few} and {many} operations");
+    assert!(ring_operations(folder().path())[0] >= 3, "a disk was not flushed");
+}

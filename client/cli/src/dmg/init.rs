@@ -40,7 +40,8 @@ pub struct Init {
     /// Block devices for the data, or none [default: all blank local NVMe drives, unless a folder or a size is given].
     #[arg(long, value_delimiter = ',', value_name = "DEVICE,...")]
     drives: Vec<PathBuf>,
-    /// Provider of the network, as dmg network scan lists it [default: with drives the best one at the address, else TCP].
+    /// Provider of the network, as dmg network scan lists it [default: with drives RDMA if the address has it, else socket].
+    /// A further machine of a system needs that of the others.
     #[arg(long, value_parser = provider)]
     provider: Option<String>,
     /// Targets of each engine, one core each [default: at most its cores but one].
@@ -83,7 +84,9 @@ fn provider(text: &str) -> Result<String, &'static str> {
     let name = text.trim_start_matches("ofi+");
     let is_name = !name.is_empty()
         && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_;".contains(letter));
-    is_name.then(|| name.to_owned()).ok_or("name a provider that dmg network scan lists, such as ofi+tcp")
+    is_name
+        .then(|| name.to_owned())
+        .ok_or("name a provider that dmg network scan lists, such as socket or ofi+verbs")
 }
 
 /// Writes the file.

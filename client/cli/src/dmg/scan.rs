@@ -62,8 +62,13 @@ fn drive_row(drive: &Drive) -> [String; 7] {
 
 /// The interfaces of this machine, with the providers that open at each address.
 pub fn interfaces() -> Result<Vec<Interface>, Failure> {
-    let addresses =
-        daos_machine::own_addresses(|address| daos_xstream_ofi::providers_at(&address.to_string()));
+    let addresses = daos_machine::own_addresses(|address| {
+        let mut providers = daos_xstream_ofi::providers_at(&address.to_string());
+        // Only RDMA is better than plain sockets.
+        let with_rdma = providers.iter().take_while(|provider| provider.starts_with("verbs")).count();
+        providers.insert(with_rdma, daos_machine::PROVIDER_USUAL.to_owned());
+        providers
+    });
     let addresses = addresses.map_err(|error| {
         Failure::new(
             5,
@@ -81,9 +86,6 @@ pub fn network() -> Result<Answer, Failure> {
     let has = |interface: &Interface, prefix| {
         interface.addresses.iter().flat_map(|at| &at.providers).any(|provider| provider.starts_with(prefix))
     };
-    if !interfaces.iter().any(|interface| has(interface, "")) {
-        text += "no provider works here; install libfabric, and see whether FI_PROVIDER is set\n";
-    }
     for unused in
         interfaces.iter().filter(|interface| interface.rdma_device.is_some() && !has(interface, "verbs"))
     {
@@ -105,7 +107,7 @@ fn interface_rows(interface: &Interface) -> Vec<[String; 6]> {
     let row = |index| {
         let at: Option<&daos_machine::InterfaceAddress> = interface.addresses.get(index);
         let providers: Vec<_> =
-            at.iter().flat_map(|at| &at.providers).map(|name| format!("ofi+{name}")).collect();
+            at.iter().flat_map(|at| &at.providers).map(|name| daos_machine::shown_provider(name)).collect();
         [
             interface.name.clone(),
             link.clone(),

@@ -252,7 +252,8 @@ impl<'a> Process<'a> {
     }
 
     fn close_file(&self, file: u64) {
-        self.run(async move |io| io.end_uses(at(0, array(file)), &[(array(file), 1)]).await).expect("closed");
+        self.run(async move |io| io.end_uses(at(0, array(file)), &[(array(file), 1)], false).await)
+            .expect("closed");
         self.cluster.sim.run_for(Duration::from_millis(100)).expect("the world runs");
     }
 

@@ -38,8 +38,8 @@ fn a_document_update_comes_back_as_it_was_written() {
     assert_eq!((got[1].offset, got[1].length, got[1].data_offset), (30_000, 100_000, 4));
     // Chunks end at 32 KiB, 64 KiB, 96 KiB, 128 KiB.
     assert_eq!(got[1].checksums.len(), 4);
-    assert_eq!(got[1].checksums[0].get(), crc32c::crc32c(&long[..2768]));
-    assert_eq!(got[4].checksums[0].get(), crc32c::crc32c(b""));
+    assert_eq!(got[1].checksums[0].get(), daos_crc::crc32c(&long[..2768]));
+    assert_eq!(got[4].checksums[0].get(), daos_crc::crc32c(b""));
     assert_eq!(got[3].kind, RecordKind::Punch);
 }
 

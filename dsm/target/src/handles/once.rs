@@ -50,7 +50,7 @@ pub fn put_own(
     key: &[u8],
     value: Option<&[u8]>,
 ) -> Result<(), Error> {
-    let value = value.map(|bytes| Value::Inline(bytes, Checksum(crc32c::crc32c(bytes))));
+    let value = value.map(|bytes| Value::Inline(bytes, Checksum(daos_crc::crc32c(bytes))));
     let update = Update::KeyValue(&[KeyUpdate { key, value }]);
     tx.update(object, oldest.max(Epoch(1)), WRITER, Conflict::LastWins, &update)
 }

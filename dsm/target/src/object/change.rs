@@ -220,9 +220,16 @@ impl<E: Env> ObjectService<E> {
                     }
                     None => {
                         let room = service.target.room_to_write(&responder, request.data_length()).await;
-                        let buffer = service.pull(&handle, &request, &responder).await?;
-                        let queued = service.target.queue_write(request.data_length());
-                        (service.store(&handle, &request, buffer).await?, Some((room, queued)))
+                        if Self::may_come_in_pieces(&handle, &request)
+                            && let Some(stored) =
+                                Box::pin(service.pull_in_pieces(&handle, &request, &responder)).await?
+                        {
+                            (stored, Some((room, None)))
+                        } else {
+                            let buffer = service.pull(&handle, &request, &responder).await?;
+                            let queued = service.target.queue_write(request.data_length());
+                            (service.store(&handle, &request, buffer).await?, Some((room, queued)))
+                        }
                     }
                 };
                 let call = (Procedure::Update, &request);

@@ -353,7 +353,7 @@ fn find_extent<E: Env>(
                 }
                 Fetched::Value(data) => {
                     let checksum = match &data.data {
-                        Data::Inline(bytes) => Checksum(crc32c::crc32c(bytes)),
+                        Data::Inline(bytes) => Checksum(daos_crc::crc32c(bytes)),
                         // Computed once it has been loaded.
                         Data::Stored(_) => Checksum(0),
                     };
@@ -397,7 +397,7 @@ fn runs(segments: &[Segment]) -> Vec<&[Segment]> {
 /// The checksum of what was loaded: from the stored ones where that is possible, which saves a pass over the bytes.
 fn checksum_of<E: Env>(container: &Container<E>, block: &BlockRef, loaded: &IoBuffer) -> Checksum {
     let stored = block.checksum().filter(|_| !container.pool().env().planted(Bug::SkippedChecksum));
-    stored.unwrap_or_else(|| Checksum(crc32c::crc32c(loaded.as_slice())))
+    stored.unwrap_or_else(|| Checksum(daos_crc::crc32c(loaded.as_slice())))
 }
 
 impl Found {

@@ -39,6 +39,7 @@ use super::{
     },
 };
 
+mod arriving;
 mod change;
 mod differences;
 mod enumerate;

@@ -108,7 +108,7 @@ fn place_of(container: Uuid, object: ObjectId) -> usize {
 
 #[inline]
 fn place_below(object: usize, key: &[u8]) -> usize {
-    (object ^ crc32c::crc32c(key) as usize) % PLACES
+    (object ^ daos_crc::crc32c(key) as usize) % PLACES
 }
 
 #[cfg(test)]

@@ -50,13 +50,13 @@ impl<E: Env> Inner<E> {
         {
             let pairs = own.as_slice().chunks(BLOCK_BYTES).zip(copy.as_slice().chunks(BLOCK_BYTES));
             let differing = offsets.zip(pairs).filter(|(_, (own, copy))| own != copy);
-            blocks.extend(differing.map(|(offset, (own, _))| (offset, crc32c::crc32c(own))));
+            blocks.extend(differing.map(|(offset, (own, _))| (offset, daos_crc::crc32c(own))));
         } else {
             for offset in offsets {
                 if let Some(own) = read(file, offset..offset + BLOCK_BYTES as u64).await?
                     && !self.is_at_copy(session, path, offset, &own).await?
                 {
-                    blocks.push((offset, crc32c::crc32c(own.as_slice())));
+                    blocks.push((offset, daos_crc::crc32c(own.as_slice())));
                 }
             }
         }
@@ -97,7 +97,7 @@ impl<E: Env> Inner<E> {
                 continue;
             };
             let mut blocks: Vec<_> = run.iter().zip(own.as_slice().chunks(BLOCK_BYTES)).collect();
-            blocks.retain(|((_, checksum), block)| crc32c::crc32c(block) == *checksum);
+            blocks.retain(|((_, checksum), block)| daos_crc::crc32c(block) == *checksum);
             for part in blocks.chunk_by(|(one, _), (next, _)| are_neighbours(one.0, next.0)) {
                 let (&(offset, _), _) = part[0];
                 let part = &own.as_slice()[(offset - run[0].0) as usize..][..part.len() * BLOCK_BYTES];

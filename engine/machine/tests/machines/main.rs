@@ -53,7 +53,7 @@ fn each_socket_gets_an_engine_with_its_own_hardware() {
 fn engines_share_a_card_if_the_other_is_down_or_in_another_network() {
     let tree = two_sockets();
     let layout = tree.propose("192.0.2.5");
-    assert_eq!(layout.provider, "tcp;ofi_rxm");
+    assert_eq!(layout.provider, "socket");
     assert_eq!(addresses(&layout), ["192.0.2.5"; 2]);
     tree.write("sys/class/net/ib1/operstate", "down");
     assert_eq!(addresses(&tree.propose("198.51.100.1")), ["198.51.100.1"; 2]);

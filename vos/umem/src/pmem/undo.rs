@@ -63,7 +63,7 @@ struct Entry {
 
 impl Entry {
     fn computed(&self, old: &[u8]) -> u32 {
-        crc32c::crc32c_append(crc32c::crc32c(Self { checksum: 0, ..*self }.as_bytes()), old)
+        daos_crc::crc32c_append(daos_crc::crc32c(Self { checksum: 0, ..*self }.as_bytes()), old)
     }
 }
 

@@ -153,8 +153,8 @@ impl FrameHeader {
     }
 
     fn computed(&self, identity: &LogIdentity) -> u32 {
-        crc32c::crc32c_append(
-            crc32c::crc32c(&identity.key.to_le_bytes()),
+        daos_crc::crc32c_append(
+            daos_crc::crc32c(&identity.key.to_le_bytes()),
             Self { checksum: 0, ..*self }.as_bytes(),
         )
     }
@@ -166,7 +166,7 @@ pub(crate) fn frame_bytes(payload_bytes: u64) -> u64 {
 }
 
 fn payload_checksum(identity: &LogIdentity, position: u64, payload: &[u8]) -> u32 {
-    crc32c::crc32c_append((identity.key ^ position) as u32, payload)
+    daos_crc::crc32c_append((identity.key ^ position) as u32, payload)
 }
 
 /// A range's first word.

@@ -90,8 +90,8 @@ impl<E: Env> Home<E> {
 
     /// The checksum of a block at its place in this heap's files; never 0.
     pub fn checksum(&self, block: u64, bytes: &[u8]) -> u32 {
-        let seed = crc32c::crc32c_append(block as u32, &self.uuid);
-        crc32c::crc32c_append(seed, bytes).max(1)
+        let seed = daos_crc::crc32c_append(block as u32, &self.uuid);
+        daos_crc::crc32c_append(seed, bytes).max(1)
     }
 
     pub fn damaged(&self, block: u64, what: String) -> StoreError {

@@ -115,7 +115,7 @@ pub(super) async fn newest_batch(file: &impl MediaFile, head: &SuperBlock) -> Re
     // A crash may have torn the entries behind the header, whose checksum covers both.
     let is_batch = header.magic == BATCH_MAGIC && header.uuid == head.uuid;
     bytes.as_mut_slice()[8..12].fill(0);
-    let is_torn = header.checksum != crc32c::crc32c(bytes.as_slice());
+    let is_torn = header.checksum != daos_crc::crc32c(bytes.as_slice());
     let is_plausible = !is_torn || header.sequence.wrapping_sub(head.batch_sequence) < 1 << 20;
     Ok(head.batch_sequence.max(if is_batch && is_plausible { header.sequence } else { 0 }))
 }
@@ -265,7 +265,7 @@ impl<E: Env> Image<E> {
         bytes[..size_of::<BatchHeader>()].copy_from_slice(header.as_bytes());
         bytes[size_of::<BatchHeader>()..][..batch.entries.len() * 16]
             .copy_from_slice(batch.entries.as_bytes());
-        header.checksum = crc32c::crc32c(bytes);
+        header.checksum = daos_crc::crc32c(bytes);
         bytes[..size_of::<BatchHeader>()].copy_from_slice(header.as_bytes());
 
         let Batch { mut buffer, entries, .. } = batch;
@@ -364,7 +364,7 @@ impl<E: Env> Image<E> {
         let (header, _) = BatchHeader::read_from_prefix(head).expect("room for the header");
         head[8..12].fill(0);
         if header.magic != BATCH_MAGIC
-            || header.checksum != crc32c::crc32c(head)
+            || header.checksum != daos_crc::crc32c(head)
             || header.uuid != self.super_block.uuid
             || header.sequence <= self.super_block.batch_sequence
             || u64::from(header.count) > batch_blocks

@@ -79,7 +79,7 @@ impl SuperBlock {
     pub fn to_block(self) -> Vec<u8> {
         let mut block = vec![0; BLOCK as usize];
         block[..size_of::<Self>()].copy_from_slice(Self { checksum: 0, ..self }.as_bytes());
-        let checksum = crc32c::crc32c(&block);
+        let checksum = daos_crc::crc32c(&block);
         block[..size_of::<Self>()].copy_from_slice(Self { checksum, ..self }.as_bytes());
         block
     }
@@ -129,7 +129,7 @@ impl SuperBlock {
         // In every version the first 16 bytes mean the same and the checksum covers the block.
         let mut unsigned = block.to_vec();
         unsigned[12..16].fill(0);
-        if crc32c::crc32c(&unsigned) != fields.checksum {
+        if daos_crc::crc32c(&unsigned) != fields.checksum {
             return Err(damaged(file, "no super-block has a right checksum"));
         }
         if !(FORMAT_VERSION..=FORMAT_VERSION_CLAIMS).contains(&fields.format_version) {

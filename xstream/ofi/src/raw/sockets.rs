@@ -119,25 +119,6 @@ pub(crate) fn descriptor_slots() -> RawFd {
     line.and_then(|slots| slots.trim().parse().ok()).unwrap_or(ASSUMED)
 }
 
-/// Raises the soft limit on descriptors if `peers` need about half of it. Not sooner, because `select` fails from 1,024 on.
-pub(crate) fn raise_limit_if_half_used(peers: u64) {
-    /// Some systems allow a billion.
-    const ENOUGH: u64 = 1 << 20;
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the first call writes one structure, and the second reads it.
-    unsafe {
-        // Each peer may have a twin on a data thread, and 64 more may come before the next call.
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0
-            && 2 * (peers + 64) >= limit.rlim_cur / 8 * 7
-            && limit.rlim_cur < limit.rlim_max.min(ENOUGH)
-            && std::env::var_os("DAOS_KEEP_FILE_LIMIT").is_none_or(|value| value != "1")
-        {
-            limit.rlim_cur = limit.rlim_max.min(ENOUGH);
-            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
-        }
-    }
-}
-
 /// How many descriptors this process may have open.
 pub(crate) fn descriptor_limit() -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };

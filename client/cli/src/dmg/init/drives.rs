@@ -101,7 +101,10 @@ pub fn plan(init: &Init, drives: &[Drive], dialogue: Dialogue) -> Result<Plan, F
         return Err(Failure::new(22, "several engines need fixed ports; name a --port other than 0"));
     }
     let provider = init.provider.clone().unwrap_or(layout.provider);
-    notes.push(format!("all machines of the system need the provider ofi+{provider}; dmg network test tries it once the engines run"));
+    notes.push(format!(
+        "all machines of the system need the provider {}; dmg network test tries it once the engines run",
+        daos_machine::shown_provider(&provider)
+    ));
     Ok(Plan { provider, engines, notes })
 }
 

@@ -11,7 +11,7 @@ use serde_json::json;
 
 /// The engines of this machine.
 pub struct Plan {
-    /// libfabric's name.
+    /// `socket`, or libfabric's name.
     pub provider: String,
     /// At least one.
     pub engines: Vec<Engine>,
@@ -53,7 +53,7 @@ impl Plan {
     pub fn text(&self, replicas: &[IpAddr], copies: u8, secret: Option<&Path>) -> String {
         let mut text = Text("# Written by dmg system init. operations.md says what else may stand here (/usr/share/doc/daos-server/).\n".to_owned());
         text.line("name: daos_server", "");
-        text.line(&format!("provider: ofi+{}", self.provider), "");
+        text.line(&format!("provider: {}", daos_machine::shown_provider(&self.provider)), "");
         text.line("telemetry_port: 9191", "http://127.0.0.1:9191 shows how the engine is");
         if !replicas.is_empty() {
             let place =
