@@ -200,7 +200,7 @@ impl<F: Fabric> Secure<F> {
     #[must_use]
     pub fn with_bulk_encryption(self, bulk: BulkEncryption) -> Self
     where
-        F: Clone + Fabric<Exposed: AsRef<Rc<IoBuffer>>>,
+        F: Clone + Fabric<Exposed: AsRef<Rc<RefCell<IoBuffer>>>>,
     {
         if let Some(guard) = &self.guard {
             assert!(guard.peers.borrow().is_empty(), "both handshakes with a peer agree on the same");
@@ -398,6 +398,10 @@ impl<F: Fabric> Fabric for Secure<F> {
 
     fn prefers_batches(&self, peer: PeerId) -> bool {
         self.below.prefers_batches(peer)
+    }
+
+    fn expect_more(&self, peer: PeerId) {
+        self.below.expect_more(peer);
     }
 
     fn send(&self, peer: PeerId, parts: &[&[u8]]) -> Result<(), FabricError> {

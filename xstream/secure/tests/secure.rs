@@ -15,6 +15,7 @@ use std::{
 use daos_xstream::{Address, Fabric, FabricError, PeerId, Sink, SplitMix64, Time, conformance};
 use daos_xstream_ofi::{OfiConfig, OfiFabric};
 use daos_xstream_secure::{BulkEncryption, Keys, LOOK_INTERVAL, Role, Secret, Secure, UserKey, Who};
+use daos_xstream_socket::{SocketConfig, SocketFabric};
 
 const ALICE: Who = Who { role: Role::User, uid: 1000, gid: 100, serial: 7, expires: 0 };
 
@@ -55,6 +56,24 @@ fn it_is_a_fabric() {
 #[test]
 fn it_is_a_fabric_with_plain_bulk_data() {
     conforms(BulkEncryption::Off);
+}
+
+#[test]
+fn it_is_a_fabric_over_sockets() {
+    let open = |config| SocketFabric::open(config, now()).expect("an endpoint");
+    let (tell, told) = mpsc::channel();
+    #[allow(clippy::disallowed_methods, reason = "a test of the real world")]
+    let engine = std::thread::spawn(move || {
+        let below = open(SocketConfig::server(([127, 0, 0, 1], 0).into()));
+        let fabric = Secure::new(below, Keys::Engine(ours()), now(), |_| None);
+        let tell = |mut addresses: Vec<Address>| tell.send(addresses.remove(0)).expect("heard");
+        conformance::serve(fabric.with_bulk_encryption(BulkEncryption::Required), now(), tell);
+    });
+    let client = Secure::new(open(SocketConfig::client()), Keys::User(ours().give(ALICE)), now(), |_| None);
+    let (client, address) =
+        (client.with_bulk_encryption(BulkEncryption::Offered), told.recv().expect("an address"));
+    conformance::call(client, now(), &address).expect("it passes");
+    engine.join().expect("it ends");
 }
 
 fn conforms(bulk: BulkEncryption) {

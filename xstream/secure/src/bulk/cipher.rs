@@ -32,6 +32,11 @@ impl BulkSecret {
         PushKey(self.derive(b"push", owner, number))
     }
 
+    /// The key of the messages that `sender` sends in one epoch.
+    pub fn for_messages(&self, sender: Side, epoch: u64) -> LessSafeKey {
+        self.derive(b"mesg", sender, epoch)
+    }
+
     fn derive(&self, purpose: &[u8; 4], owner: Side, number: u64) -> LessSafeKey {
         let mut mac = Blake2sMac256::new_from_slice(&self.0.0).expect("BLAKE2s takes keys of 32 bytes");
         mac.update(purpose);
@@ -42,7 +47,7 @@ impl BulkSecret {
     }
 }
 
-fn nonce(number: u64) -> Nonce {
+pub fn nonce(number: u64) -> Nonce {
     let mut bytes = [0; NONCE_LEN];
     bytes[..8].copy_from_slice(&number.to_le_bytes());
     Nonce::assume_unique_for_key(bytes)

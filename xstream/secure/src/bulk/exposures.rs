@@ -1,6 +1,7 @@
 //! What an endpoint has exposed in encrypted form, and the memory for that.
 
 use std::{
+    cell::RefCell,
     collections::BTreeMap,
     rc::{Rc, Weak},
 };
@@ -26,7 +27,7 @@ struct Place {
 
 struct Exposure {
     /// It ends with the exposure of the fabric below, which the owner holds.
-    ciphertext: Weak<IoBuffer>,
+    ciphertext: Weak<RefCell<IoBuffer>>,
     /// The owner's buffer.
     plain: IoBuffer,
     remote: RemoteBuffer,
@@ -40,14 +41,14 @@ impl Exposure {
 }
 
 /// Shows the memory of an exposure of the fabric below.
-pub type MemoryOf<F> = fn(&<F as Fabric>::Exposed) -> &Rc<IoBuffer>;
+pub type MemoryOf<F> = fn(&<F as Fabric>::Exposed) -> &Rc<RefCell<IoBuffer>>;
 
 /// All encrypted exposures of an endpoint.
 #[derive(Default)]
 pub struct Exposures {
     open: BTreeMap<Place, Exposure>,
     /// By the address of the ciphertext's `Rc`, which the weak reference in `open` keeps from being used again.
-    places: BTreeMap<*const IoBuffer, Place>,
+    places: BTreeMap<*const RefCell<IoBuffer>, Place>,
     /// The number of entries at which those of dropped exposures are removed.
     sweep_at: usize,
     /// Apart from the memory that [`IoBuffer`] keeps, which holds plaintext and will do so again.
@@ -103,12 +104,12 @@ impl Exposures {
     }
 
     /// The name of the exposure of this memory; `None` if it is plain.
-    pub fn remote(&self, memory: &Rc<IoBuffer>) -> Option<RemoteBuffer> {
+    pub fn remote(&self, memory: &Rc<RefCell<IoBuffer>>) -> Option<RemoteBuffer> {
         self.places.get(&Rc::as_ptr(memory)).map(|place| self.open[place].remote)
     }
 
     /// Forgets the exposure of this memory, and returns the owner's buffer; `None` if it is plain.
-    pub fn remove(&mut self, memory: &Rc<IoBuffer>) -> Option<IoBuffer> {
+    pub fn remove(&mut self, memory: &Rc<RefCell<IoBuffer>>) -> Option<IoBuffer> {
         let place = self.places.remove(&Rc::as_ptr(memory))?;
         self.open.remove(&place).map(|exposure| exposure.plain)
     }
@@ -139,7 +140,7 @@ impl Exposures {
         };
         let Some(range) = note.range(exposure.plain.len()) else { return false };
         let text = &mut exposure.plain.as_mut_slice()[range.clone()];
-        text.copy_from_slice(&ciphertext.as_slice()[range]);
+        text.copy_from_slice(&ciphertext.borrow().as_slice()[range]);
         exposure.secret.for_push(name.owner(), note.number.get()).open(text, note.tag)
     }
 

@@ -66,7 +66,7 @@ impl<F: Fabric> Guard<F> {
         }
         message.unwrap_or_default().iter().for_each(|part| plain.extend_from_slice(part));
         let number = Number::new(peer.sent, notes > 0);
-        match (&peer.call, &peer.caller) {
+        match (&mut peer.call, &mut peer.caller) {
             (Call::Open(channel), _) => channel.seal(Kind::FromCaller, number, plain, sealed),
             (_, Some((_, channel))) => channel.seal(Kind::FromCalled, number, plain, sealed),
             _ => return Err(FabricError::PeerGone),

@@ -128,7 +128,10 @@ impl<F: Fabric> Secure<F> {
     }
 
     /// The table that may know an exposure, and the memory by which it does.
-    fn table_of<'a>(&'a self, exposed: &'a F::Exposed) -> Option<(&'a RefCell<Exposures>, &'a Rc<IoBuffer>)> {
+    fn table_of<'a>(
+        &'a self,
+        exposed: &'a F::Exposed,
+    ) -> Option<(&'a RefCell<Exposures>, &'a Rc<RefCell<IoBuffer>>)> {
         let guard = self.guard.as_ref()?;
         Some((&guard.exposures, (guard.carrier.get()?.memory_of)(exposed)))
     }
