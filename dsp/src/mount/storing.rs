@@ -10,10 +10,10 @@
 //! * Each step may draw on the mount's credit, so a recall of that always ends.
 //! * A step is repeated for as long as its targets are away. Every step may be made twice.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
 use bytes::Bytes;
-use daos_dsr::client::{Array, Change, TargetObjects};
+use daos_dsr::client::{Array, Change, Step, TargetObjects};
 use daos_types::Epoch;
 use daos_xstream::{Env, IoBuffer, boxed, join_all};
 
@@ -51,6 +51,20 @@ pub(super) enum Reach {
     Final,
 }
 
+/// A write to the array that shares the transaction of its mark. Its steps are all on the entry's vpool.
+pub(super) struct Rider<'a> {
+    pub steps: Vec<Step<'a>>,
+    pub ride: Cell<Ride>,
+}
+
+/// What became of a [`Rider`]. Unless it is stored, the caller makes the write by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ride {
+    Missed,
+    InDoubt,
+    Stored,
+}
+
 impl<E: Env> Inner<E> {
     /// Stores the gathered create or unlink of a name.
     pub(super) async fn store_name(self: &Rc<Self>, parent: &Node<E>, name: &[u8]) {
@@ -77,11 +91,18 @@ impl<E: Env> Inner<E> {
     pub(super) async fn store(self: &Rc<Self>, node: &Node<E>, reach: Reach) {
         if self.unstored.is_dirty(node) {
             // Boxed: the futures of calls on clean nodes stay small, and a folder stores its files.
-            Box::pin(self.store_dirty(node, reach)).await;
+            Box::pin(self.store_dirty(node, reach, None)).await;
         }
     }
 
-    async fn store_dirty(self: &Rc<Self>, node: &Node<E>, reach: Reach) {
+    /// Stores a file's mark for a write to its array.
+    pub(super) async fn store_mark(self: &Rc<Self>, node: &Node<E>, rider: Option<&Rider<'_>>) {
+        if self.unstored.is_dirty(node) {
+            Box::pin(self.store_dirty(node, Reach::Mark, rider)).await;
+        }
+    }
+
+    async fn store_dirty(self: &Rc<Self>, node: &Node<E>, reach: Reach, rider: Option<&Rider<'_>>) {
         // Not within the node's turn: a write may need that for its mark.
         while reach == Reach::Final && node.0.data.state.has_writes_in_flight() {
             self.unstored.stored.notified().await;
@@ -94,7 +115,7 @@ impl<E: Env> Inner<E> {
         let store = async {
             match node.0.folder {
                 Some(_) => self.store_folder(node).await,
-                None => store_file(self, node, reach).await,
+                None => store_file(self, node, reach, rider).await,
             }
         };
         if let Err(error) = self.credit.cover(store).await {
@@ -235,7 +256,12 @@ async fn each_at_once<T, R>(
     results.into_inner()
 }
 
-async fn store_file<E: Env>(inner: &Rc<Inner<E>>, node: &Node<E>, reach: Reach) -> Result<(), FsError> {
+async fn store_file<E: Env>(
+    inner: &Rc<Inner<E>>,
+    node: &Node<E>,
+    reach: Reach,
+    rider: Option<&Rider<'_>>,
+) -> Result<(), FsError> {
     let data = &node.0.data;
     let current = || node.with_cached(|cached| (cached.now.clone(), cached.stored.clone()));
     let Some((mut now, stored)) = current() else { return Ok(()) };
@@ -250,7 +276,7 @@ async fn store_file<E: Env>(inner: &Rc<Inner<E>>, node: &Node<E>, reach: Reach) 
             entry.inode.size = stored.map_or(0, |stored| stored.inode.size).max(now.first.len() as u64);
             entry.inode.set_writing(true);
             entry.inode.set_dense(false);
-            marked = put_entry(inner, node, entry).await;
+            marked = put_entry(inner, node, entry, rider).await;
         }
         marking.end(if marked.is_ok() { Event::Marked(Some(Proof::WriteLease)) } else { Event::Failed });
         let written = write_extents(inner, node, extents, marked).await;
@@ -284,7 +310,7 @@ async fn store_file<E: Env>(inner: &Rc<Inner<E>>, node: &Node<E>, reach: Reach) 
         "the state of a file contradicts its entry"
     );
     if stored.as_ref() != Some(&now) {
-        put_entry(inner, node, now).await?;
+        put_entry(inner, node, now, None).await?;
     }
     closing.into_iter().for_each(|closing| closing.end(Event::Closed));
     Ok(())
@@ -326,7 +352,12 @@ async fn write_extents<E: Env>(
 }
 
 /// Makes the stored entry of a file this one.
-async fn put_entry<E: Env>(inner: &Inner<E>, node: &Node<E>, entry: Contents) -> Result<(), FsError> {
+async fn put_entry<E: Env>(
+    inner: &Inner<E>,
+    node: &Node<E>,
+    entry: Contents,
+    rider: Option<&Rider<'_>>,
+) -> Result<(), FsError> {
     let at = node.0.at.borrow().clone();
     let Some(before) = node.with_cached(|cached| cached.stored.clone()).flatten() else {
         inner.store_way(&node.parent().expect(PARENT_IS_KEPT)).await;
@@ -343,13 +374,24 @@ async fn put_entry<E: Env>(inner: &Inner<E>, node: &Node<E>, entry: Contents) ->
     let written = inner.shared.form().new_entry(&records);
     let records = written.records();
     // As a transaction: values that come by bulk would go to the block tier, where no condition can compare them.
-    let put = async || {
+    let put = async |further: &[Step<'_>]| {
         let cleared = shrunk([&before.first, &before.xattrs], &records).map(|akeys| at.step_to_clear(akeys));
         let mut steps = Vec::from_iter(cleared.transpose()?);
         steps.push(at.document.step(&at.dkey, Vec::new(), Change::Set(&records))?);
+        steps.extend_from_slice(further);
         Ok(inner.shared.targets.transact(&steps).await?)
     };
-    patiently(&inner.env, put).await?;
+    if let Some(rider) = rider {
+        rider.ride.set(match put(&rider.steps).await {
+            Ok(()) => Ride::Stored,
+            Err(FsError::Storage(error)) if error.nothing_changed() => Ride::Missed,
+            Err(_) => Ride::InDoubt,
+        });
+    }
+    // After a failure the two go apart, and each meets its own error. So a full pool fails the write, and not the file.
+    if rider.is_none_or(|rider| rider.ride.get() != Ride::Stored) {
+        patiently(&inner.env, async || put(&[]).await).await?;
+    }
     node.with_cached(|cached| cached.stored = Some(entry.clone()));
     Ok(())
 }

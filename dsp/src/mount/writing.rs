@@ -12,7 +12,7 @@ use super::{
     gathered::{Source, room_to_write},
     node::Cached,
     room::Way,
-    storing::Reach,
+    storing::{Reach, Ride, Rider},
 };
 use crate::{
     FsError,
@@ -23,6 +23,7 @@ use crate::{
         stored_bytes::rounded,
     },
     format::inode::InodeInternals,
+    timed::timed_file::TOGETHER_BYTES_MAX,
 };
 
 /// Wakes those who wait for the end of a write, when it is dropped.
@@ -156,6 +157,7 @@ async fn write_at_once<E: Env>(
         inner.store(node, Reach::All).await;
         return node.check_stored(failures).map(|()| head.len());
     }
+    let mut ride = Ride::Missed;
     if !head.is_empty() || write.action == Action::AwaitMark || data.has_unstored(&(0..FILE_BYTES_MAX)) {
         // If this mount dies, the times that are stored with the mark tell others that their pages are old.
         let now = inner.shared.now();
@@ -163,8 +165,14 @@ async fn write_at_once<E: Env>(
             contents.inode.modified = now;
             contents.inode.mark_changed(now);
         });
-        inner.store(node, Reach::Mark).await;
+        let rider = rider_of(inner, node, start, tail.bytes).await;
+        inner.store_mark(node, rider.as_ref()).await;
         node.check_stored(failures)?;
+        ride = rider.map_or(Ride::Missed, |rider| rider.ride.get());
+        if ride == Ride::Stored {
+            note_written(inner, node, start..start + tail.bytes.len() as u64);
+            return Ok(head.len() + tail.bytes.len());
+        }
     }
     debug_assert!(data.state.holds_mark(), "a write to the array of an unmarked file");
     let file = node.open_handle()?;
@@ -173,7 +181,7 @@ async fn write_at_once<E: Env>(
         note_written(inner, node, start..start + written as u64);
     }
     match result {
-        Err(error) if !error.nothing_changed() => {
+        Err(error) if !error.nothing_changed() || ride == Ride::InDoubt => {
             // Only the array knows how far the file reaches now.
             let error = FsError::from(error);
             inner.fail(node, error.clone());
@@ -182,6 +190,19 @@ async fn write_at_once<E: Env>(
         Err(error) if head.len() + written == 0 => Err(error.into()),
         _ => Ok(head.len() + written),
     }
+}
+
+/// A short write that lies on the vpool of its entry needs no commit of its own. With write-back it would draw on the credit.
+async fn rider_of<'a, E: Env>(
+    inner: &Inner<E>,
+    node: &Node<E>,
+    offset: u64,
+    bytes: &'a [u8],
+) -> Option<Rider<'a>> {
+    let file = node.handle().filter(|_| bytes.len() <= TOGETHER_BYTES_MAX && !inner.options.write_back)?;
+    let steps = file.0.array().steps_to_write(offset, bytes).await.ok()?;
+    let home = node.0.at.borrow().address().ok()?.ordinal;
+    steps.iter().all(|step| step.at.ordinal == home).then(|| Rider { steps, ride: Ride::Missed.into() })
 }
 
 async fn write_shared<E: Env>(
