@@ -114,7 +114,7 @@ class Worker:
 class Rig:
     """A system of one build with the pool `tank`. Each `way` but `local` and `tcp` is encrypted. Those of `CLUSTERS` have several engines."""
 
-    def __init__(self, stack: ExitStack, programs: Path, way: str, targets: int) -> None:
+    def __init__(self, stack: ExitStack, programs: Path, way: str, targets: int, has_fresh_pages: bool = False) -> None:
         self.folder, self.programs = Path(stack.enter_context(tempfile.TemporaryDirectory())), programs
         # How scattered small pages are would change the cost of a read by a third.
         subprocess.check_call(["mount", "-t", "tmpfs", "-o", "huge=within_size,mode=700", "rig", self.folder])
@@ -125,12 +125,13 @@ class Rig:
         self.system.run("dmg", "pool", "create", "--size", "2GiB", "tank")
         if isinstance(self.system, Cluster):
             self.system.wait_for_copies("tank", CLUSTERS[way][1])
-        else:
+        elif not has_fresh_pages:
             self.populate("pools/*/*/*")
         environment = self.system.environment if way == "local" else self.system.afar()
         self.environment = {**environment, "PYTHONPATH": str(self.folder), "LD_LIBRARY_PATH": str(self.folder)}
         self.engines = list(map(int, self.system.run("pgrep", "--full", f"^daos_engine .*{self.folder}").stdout.split()))
-        lay_out_python_package(self.folder, programs)
+        if (programs / "lib_daos.so").exists():
+            lay_out_python_package(self.folder, programs)
         (self.folder / "libdaos.so.2").symlink_to(programs / LIBRARY)
         headers = REPOSITORY / "client/capi/include"
         self.system.run("cc", "-O2", "-I", headers, WORKER.with_suffix(".c"), "-o", self.folder / "c", programs / LIBRARY)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Several engines under work, of which one after the other is killed, frozen, cut off, stopped, drained, or loses its disk: scripts/chaos.sh SECONDS [--engines N]
+# Several engines under work, of which one after the other is killed, frozen, cut off, slowed, stopped, drained, or loses its disk: scripts/chaos.sh SECONDS [--engines N]
 #
 # Four workers write files on two mounts of one container, each to a new name that then takes the place of the old one. One mount uses
 # shared memory, the other comes over the network with a key. In the end every file is read through the other mount: it has to be as
@@ -137,8 +137,8 @@ heal() {
     done
 }
 
-killed=0 frozen=0 cut=0 stopped=0 lost=0 drained=0 grown='' end=$((SECONDS + seconds))
-kind_count=$((COPIES > 0 ? 6 : 4))
+killed=0 frozen=0 cut=0 slowed=0 stopped=0 lost=0 drained=0 grown='' end=$((SECONDS + seconds))
+kind_count=$((COPIES > 0 ? 7 : 5))
 grow() {
     echo "$(date +%T) the pool grows to engine $((engines - 1))" >>"$folder/faults"
     dmg pool extend --ranks $((engines - 1)) tank >/dev/null
@@ -146,9 +146,9 @@ grow() {
 }
 while heal && [ $SECONDS -lt $end ]; do
     rank=$((RANDOM % engines))
-    number=$((killed + frozen + cut + stopped + lost + drained))
+    number=$((killed + frozen + cut + slowed + stopped + lost + drained))
     kind=$((number % kind_count))
-    kinds=(killed frozen 'cut off' stopped 'without its disk' drained)
+    kinds=(killed frozen 'cut off' stopped 'behind a slow link' 'without its disk' drained)
     if [ -z "$grown" ] && [ $((end - SECONDS)) -le $((seconds * 2 / 3)) ]; then grow; fi
     echo "$(date +%T) engine $rank is ${kinds[kind]}" >>"$folder/faults"
     # Calls that begin from now on meet the next fault only.
@@ -180,12 +180,18 @@ while heal && [ $SECONDS -lt $end ]; do
         stopped=$((stopped + 1))
         ;;
     4)
+        cluster slow $rank
+        sleep $((2 + RANDOM % 4))
+        cluster heal $rank
+        slowed=$((slowed + 1))
+        ;;
+    5)
         cluster wipe $rank
         sleep $((RANDOM % 4))
         cluster start $rank
         lost=$((lost + 1))
         ;;
-    5)
+    6)
         timeout 300 dmg system drain --force $rank >/dev/null
         dmg system reintegrate --no-wait $rank >/dev/null
         drained=$((drained + 1))
@@ -228,4 +234,4 @@ if [ "$COPIES" -gt 0 ]; then
     compare
 fi
 umount "$folder/near" "$folder/far"
-echo "$engines engines: $killed killed, $frozen frozen, $cut cut off, $stopped stopped, $drained drained, $lost without their disks; $files files are as their workers were told"
+echo "$engines engines: $killed killed, $frozen frozen, $cut cut off, $slowed slowed, $stopped stopped, $drained drained, $lost without their disks; $files files are as their workers were told"
