@@ -1,13 +1,14 @@
 //! Which of the two fabrics reaches an address.
 //!
-//! An engine at `tcp://` has no sockets if it is of release 0.4.0, or if a firewall lets only libfabric's ports pass. An engine that is
-//! restarting looks the same for a while. Its callers must not stay on libfabric afterwards.
+//! An engine at `tcp://` has no sockets if it is of release 0.4.0, or if a firewall lets only libfabric's ports pass. A caller loads
+//! libfabric only if somebody listens at its port, so an absent engine makes nobody do that.
 
-use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, pin::pin, time::Duration};
 
 use daos_xstream::{Address, Fabric, FabricError, PeerId, Time};
 use daos_xstream_ofi::OfiFabric;
 use daos_xstream_socket::{CallError, Callee, resolve};
+use futures_util::future::{Either, select};
 
 use crate::{
     Network, SOCKET,
@@ -24,10 +25,8 @@ const MEMORY: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Ways {
-    /// The sockets that have answered a client, and since when they fail. Their engine is taken for away then, and libfabric is not loaded.
-    answered: RefCell<BTreeMap<Address, Option<Time>>>,
-    /// When the sockets of a host last sent nothing back, not even a refusal. Further calls do not wait for them.
-    dropped: RefCell<BTreeMap<String, Time>>,
+    /// When the sockets of a host last sent nothing back, not even a refusal. Further calls try libfabric at the same time.
+    silent: RefCell<BTreeMap<String, Time>>,
     /// The peers that were reached over libfabric in place of sockets.
     detours: RefCell<BTreeMap<Address, PeerId>>,
 }
@@ -58,67 +57,52 @@ impl Network {
         patience: Option<Duration>,
     ) -> Result<impl Future<Output = Result<PeerId, CallError>> + use<>, FabricError> {
         let place = resolve(address)?;
-        Ok(self
-            .0
-            .sockets
-            .call(address, Callee { place: place_beside(place), beside: place.port(), patience }))
+        let callee = Callee { place: place_beside(place), beside: Some(place.port()), patience };
+        Ok(self.0.sockets.call(address, callee))
     }
 
     async fn connect_either(&self, address: &Address) -> Result<PeerId, FabricError> {
         let Inner { ways, now, .. } = &*self.0;
         let host = address.without_xstream();
-        let answered = |peer| {
-            ways.dropped.borrow_mut().remove(host);
-            ways.answered
-                .borrow_mut()
-                .extend(self.0.open_libfabric.is_some().then(|| (address.clone(), None)));
-            peer
-        };
-        let is_recent = |time: &Time| now() < *time + MEMORY;
-        if ways
-            .answered
-            .borrow_mut()
-            .get_mut(address)
-            .is_some_and(|failed| is_recent(failed.get_or_insert(now())))
-        {
-            return self.call_beside(address, None)?.await.map(answered).map_err(|error| error.at(address));
-        }
-        let was_dropped = ways.dropped.borrow().get(host).is_some_and(is_recent);
-        let failure = match was_dropped {
-            true => CallError::Dropped,
-            false => match self.call_beside(address, Some(PATIENCE))?.await {
-                Ok(peer) => return Ok(answered(peer)),
-                Err(CallError::Absent | CallError::Foreign) => CallError::Absent,
-                Err(CallError::Dropped) => {
-                    ways.dropped.borrow_mut().insert(host.to_owned(), now());
-                    CallError::Dropped
+        if ways.silent.borrow().get(host).is_none_or(|time| now() >= *time + MEMORY) {
+            match self.call_beside(address, Some(PATIENCE))?.await {
+                Ok(peer) => return Ok(peer),
+                Err(CallError::Absent | CallError::Foreign) => {
+                    let peer = self.detour(address).await?;
+                    // The engine may have been starting.
+                    return Ok(self.call_beside(address, Some(PATIENCE))?.await.unwrap_or(peer));
+                }
+                Err(CallError::Dropped | CallError::Silent) => {
+                    ways.silent.borrow_mut().insert(host.to_owned(), now());
                 }
                 Err(error) => return Err(error.at(address)),
-            },
-        };
-        let begun = now();
-        let reached = match self.libfabric_toward(address) {
-            Ok(libfabric) => libfabric.connect(address).await,
-            Err(why) => Err(FabricError::Unreachable(format!("{address} on its sockets, and {why}"))),
-        };
-        let peer = match reached {
-            Ok(peer) => peer,
-            // The way may only be long.
-            Err(error) if failure == CallError::Dropped && self.0.libfabric.get().is_none() => {
-                return self.call_beside(address, None)?.await.map(answered).map_err(|_| error);
             }
-            Err(error) => return Err(error),
-        };
-        ways.detours.borrow_mut().insert(address.clone(), peer);
-        // The engine may have come back meanwhile. If nobody waits for this call, later ones still find its connection.
-        let again = self.call_beside(address, Some(PATIENCE))?;
-        if (failure == CallError::Absent || now().since(begun) > PATIENCE)
-            && let Ok(peer) = again.await
-        {
-            ways.detours.borrow_mut().remove(address);
-            return Ok(answered(peer));
         }
-        tracing::debug!(%address, ?failure, "its sockets do not answer, so it is reached over libfabric");
+        // The way may only be long, or the engine slow.
+        let peer = match select(pin!(self.call_beside(address, None)?), pin!(self.detour(address))).await {
+            Either::Left((Ok(peer), _)) => peer,
+            Either::Left((Err(error @ CallError::Busy), _)) => return Err(error.at(address)),
+            Either::Left((Err(_), detour)) => return detour.await,
+            Either::Right((Ok(peer), _)) => return Ok(peer),
+            Either::Right((Err(error), patient)) => patient.await.map_err(|_| error)?,
+        };
+        ways.silent.borrow_mut().remove(host);
+        Ok(peer)
+    }
+
+    /// Connects over libfabric in place of sockets.
+    async fn detour(&self, address: &Address) -> Result<PeerId, FabricError> {
+        let place = resolve(address)?;
+        let knock = Callee { place, beside: None, patience: None };
+        match self.0.sockets.call(&format!("{SOCKET}://{place}").parse()?, knock).await {
+            Ok(_) | Err(CallError::Busy) => {}
+            Err(error) => return Err(error.at(address)),
+        }
+        let without = |why| FabricError::Unreachable(format!("{address} on its sockets, and {why}"));
+        let peer = self.libfabric_toward(address).map_err(without)?.connect(address).await?;
+        // If nobody waits for this call any more, later ones still find its connection.
+        self.0.ways.detours.borrow_mut().insert(address.clone(), peer);
+        tracing::debug!(%address, "its sockets do not answer, so it is reached over libfabric");
         Ok(of_libfabric(peer))
     }
 

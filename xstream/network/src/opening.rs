@@ -146,6 +146,10 @@ impl Network {
         let sockets = SocketFabric::open(SocketConfig::client(), now.clone());
         let sockets =
             sockets.map_err(|error| FabricError::Failed(format!("cannot open the network: {error}")))?;
+        if engines.iter().any(|engine| engine.fabric() == TCP) {
+            // Later, other threads of the program may be reading the environment.
+            daos_xstream_ofi::prepare_process_for_tcp();
+        }
         let (clock, rng) = (now.clone(), SharedRng(Rc::new(move || rng.next_u64())));
         let open = move |toward: &Address| {
             OfiFabric::open(OfiConfig::client_of(toward.clone()), clock.clone(), rng.clone())

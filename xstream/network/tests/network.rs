@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests of a real backend run in the real world")]
 
 use std::{
+    future::poll_fn,
     net::{SocketAddr, TcpListener, TcpStream},
     pin::pin,
     sync::{LazyLock, mpsc},
@@ -116,12 +117,10 @@ fn a_restart_leaves_nobody_on_libfabric() {
     client.disconnect(peer);
     drop(first);
     assert!(matches!(drive(&[&client], client.connect(&address)), Err(FabricError::Unreachable(_))));
-    // The other engine's call has turned to libfabric when the first one comes back.
+    assert!(matches!(drive(&[&other], other.connect(&address)), Err(FabricError::Unreachable(_))));
+    // The sockets have refused the other engine's call when the first one comes back.
     let mut calling = Box::pin(other.connect(&address));
-    for _ in 0..1000 {
-        assert!(calling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        other.poll(64, &mut Nobody);
-    }
+    assert!(calling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     let second = engine_at(address.rest(), DEFAULT_PROVIDER, true);
     let peer = drive(&[&other, &second], calling).unwrap();
     assert_eq!(drive(&[], other.connect(&address)), Ok(peer));
@@ -132,19 +131,60 @@ fn a_restart_leaves_nobody_on_libfabric() {
 }
 
 #[test]
+fn an_engine_that_returns_without_sockets_is_reached_by_the_next_call() {
+    let (first, address) = engine(true);
+    let client = client_of(&address);
+    client.disconnect(drive(&[&client, &first], client.connect(&address)).unwrap());
+    drop(first);
+    assert_eq!(way(&client, &engine_at(address.rest(), DEFAULT_PROVIDER, false), &address).1, "ofi");
+}
+
+/// An engine without sockets, and a listener that never answers at the port beside.
+fn engine_beside_listener() -> (Network, Address, TcpListener) {
+    let with_listener =
+        |(old, address)| TcpListener::bind(place_beside(&address)).ok().map(|at| (old, address, at));
+    (0..20).map(|_| engine(false)).find_map(with_listener).unwrap()
+}
+
+#[test]
+fn a_silent_program_at_the_port_beside_is_passed_over() {
+    let (old, address, _listener) = engine_beside_listener();
+    assert_eq!(way(&client_of(&address), &old, &address).1, "ofi");
+}
+
+#[test]
+fn a_lost_handshake_keeps_nobody_from_sockets_that_are_the_only_way() {
+    let (old, address, listener) = engine_beside_listener();
+    drop(old);
+    let (client, queued) = (client_of(&address), drop_handshakes(&listener));
+    let mut calling = Box::pin(client.connect(&address));
+    let end = now() + Duration::from_millis(400);
+    drive(
+        &[&client],
+        poll_fn(|context| {
+            assert!(calling.as_mut().poll(context).is_pending());
+            if now() < end { Poll::Pending } else { Poll::Ready(()) }
+        }),
+    );
+    drop((queued, listener));
+    let new = engine_at(address.rest(), DEFAULT_PROVIDER, true);
+    drive(&[&client, &new], calling).unwrap();
+    assert_eq!(way(&client, &new, &address), (1, "socket"));
+}
+
+#[test]
 fn sockets_that_do_not_answer_are_passed_over() {
-    let ((old, address), listener) = (0..20)
-        .map(|_| engine(false))
-        .find_map(|(old, address)| {
-            TcpListener::bind(place_beside(&address)).ok().map(|listener| ((old, address), listener))
-        })
-        .unwrap();
+    let (old, address, listener) = engine_beside_listener();
+    let _queued = drop_handshakes(&listener);
+    assert_eq!(way(&client_of(&address), &old, &address).1, "ofi");
+}
+
+fn drop_handshakes(listener: &TcpListener) -> Vec<TcpStream> {
     // A listener whose queue is full drops further handshakes, as a firewall does.
     let fill =
         |_| TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_millis(300)).ok();
-    rustix::net::listen(&listener, 0).unwrap();
-    let _queued = Vec::from_iter((0..100).map_while(fill));
-    assert_eq!(way(&client_of(&address), &old, &address).1, "ofi");
+    rustix::net::listen(listener, 0).unwrap();
+    Vec::from_iter((0..100).map_while(fill))
 }
 
 #[test]

@@ -72,6 +72,11 @@ pub fn prepare_process() {
     prepare(true);
 }
 
+/// The same without the settings for RDMA cards.
+pub fn prepare_process_for_tcp() {
+    prepare(false);
+}
+
 pub(crate) fn prepare(for_cards: bool) {
     PREPARED.get_or_init(|| {
         let (was_loaded, mut late) = (libfabric_sys::is_in_process(), Vec::new());

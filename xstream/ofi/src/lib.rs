@@ -45,7 +45,7 @@ mod write_order;
 
 pub use config::{DEFAULT_PROVIDER, OfiConfig, Place};
 pub use counters::{OfiCounters, descriptors_open};
-pub use environment::{BUFFER_BYTES, prepare_process};
+pub use environment::{BUFFER_BYTES, prepare_process, prepare_process_for_tcp};
 pub use exposure::Exposed;
 pub use fabric::OfiFabric;
 pub use providers::{has_ip_addresses, provider_of, providers_at, scheme_of};

@@ -153,7 +153,7 @@ impl Fabric for SocketFabric {
                 "{address} is not of the form {SCHEME}://HOST:PORT"
             )));
         }
-        let callee = Callee { place: resolve(address)?, beside: 0, patience: None };
+        let callee = Callee { place: resolve(address)?, beside: Some(0), patience: None };
         self.call(address, callee).await.map_err(|error| error.at(address))
     }
 

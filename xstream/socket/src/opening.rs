@@ -40,8 +40,9 @@ const REST: Duration = Duration::from_millis(50);
 pub struct Callee {
     /// Where it listens.
     pub place: SocketAddr,
-    /// See [`SocketConfig::beside`](crate::SocketConfig::beside).
-    pub beside: u16,
+    /// See [`SocketConfig::beside`](crate::SocketConfig::beside). `None` only knocks: it sends nothing, and ends with
+    /// [`CallError::Busy`] if somebody listens.
+    pub beside: Option<u16>,
     /// How long TCP's handshake may take, if less than the whole call.
     pub patience: Option<Duration>,
 }
@@ -55,7 +56,9 @@ pub enum CallError {
     Absent,
     /// Somebody listens there who speaks another protocol.
     Foreign,
-    /// Somebody listens, and has no room or does not answer.
+    /// Somebody listens, and does not answer the hello.
+    Silent,
+    /// Somebody listens, and has no room.
     Busy,
     /// This side cannot make the call.
     Here(FabricError),
@@ -65,7 +68,8 @@ impl CallError {
     pub(crate) fn of(end: End, is_dialling: bool) -> Self {
         match end {
             End::Silent if is_dialling => Self::Dropped,
-            End::Silent | End::Full | End::Wanted => Self::Busy,
+            End::Silent => Self::Silent,
+            End::Full | End::Wanted => Self::Busy,
             End::Broken(_) if is_dialling => Self::Absent,
             End::Broken(_) | End::Lied(_) => Self::Foreign,
         }
@@ -85,7 +89,7 @@ impl CallError {
 
 /// A call that is under way. All who want its address wait for it.
 pub(crate) struct Call {
-    beside: u16,
+    beside: Option<u16>,
     /// The end of the wait for the welcome.
     deadline: Time,
     outcome: OnceCell<Result<PeerId, CallError>>,
@@ -232,7 +236,7 @@ impl Connection {
             return self.pump(shared);
         };
         sockopt::socket_error(&self.socket).and_then(|error| error).map_err(End::Broken)?;
-        let hello = Frame::Hello { beside: call.beside };
+        let hello = Frame::Hello { beside: call.beside.ok_or(End::Wanted)? };
         (self.deadline, self.stage) = (call.deadline, Stage::Greeting(call.clone()));
         self.send_control(shared, hello)?;
         self.pump(shared)

@@ -17,7 +17,7 @@ use rustix::{
 use smallvec::SmallVec;
 
 use crate::{
-    connection::Connection,
+    connection::{Connection, Stage},
     endpoint::{End, Shared},
     exposures::Memory,
     frame::{BULK_BYTES_MAX, Frame, HEAD_BYTES, Lie, MESSAGE_BYTES_MAX},
@@ -28,6 +28,8 @@ use crate::{
 const FRAMES_PER_TURN: usize = 4;
 /// Frames without a body that may wait. A peer that keeps to its limits and reads causes fewer.
 const CONTROL_FRAMES_MAX: usize = 2 * TRANSFERS_MAX + 64;
+/// Those that a caller gets in all until it is admitted.
+const STRANGER_FRAMES_MAX: usize = 64;
 
 /// For how many polls the socket may hold bytes back. A task goes on before the next poll, and sends its reply or its next read.
 const NOT_CORKED: u8 = 0;
@@ -168,8 +170,10 @@ impl Connection {
     /// Sends a frame without a body.
     pub fn send_control(&mut self, shared: &mut Shared, frame: Frame) -> Result<(), End> {
         let outgoing = &mut self.outgoing;
-        outgoing.control_frames = if outgoing.bytes.is_empty() { 0 } else { outgoing.control_frames + 1 };
-        if outgoing.control_frames > CONTROL_FRAMES_MAX {
+        // What waits in the kernel for a stranger counts too.
+        let is_stranger = matches!(self.stage, Stage::Stranger(_));
+        outgoing.control_frames += usize::from(is_stranger || !outgoing.bytes.is_empty());
+        if outgoing.control_frames > if is_stranger { STRANGER_FRAMES_MAX } else { CONTROL_FRAMES_MAX } {
             return Err(Lie("it asks and does not read").into());
         }
         // The pieces of a long transfer are asked for together.
@@ -244,6 +248,8 @@ impl Connection {
         if sent < bytes.len() {
             bytes.drain(..sent);
             self.outgoing.bytes = bytes;
+        } else if matches!(self.stage, Stage::Open) {
+            self.outgoing.control_frames = 0;
         }
         Ok(self.outgoing.bytes.is_empty())
     }

@@ -116,6 +116,17 @@ fn what_waits_for_a_peer_that_does_not_read_is_bounded() {
 }
 
 #[test]
+fn a_stranger_gets_few_answers() {
+    let mut server = Node::new(guarded());
+    let [(mut stranger, id), (mut admitted, other)] = [(); 2].map(|()| Raw::welcomed(&mut server));
+    server.fabric.admit(other);
+    for raw in [&mut stranger, &mut admitted] {
+        raw.send(&mut server, &Frame::Ping.to_bytes().repeat(100));
+    }
+    assert_eq!(server.inbox.closed, [id]);
+}
+
+#[test]
 fn a_peer_that_trickles_holds_no_transfer_for_long() {
     let mut server = Node::new(anywhere());
     let ((mut raw, peer), fabric) = (Raw::welcomed(&mut server), server.fabric.clone());

@@ -120,13 +120,17 @@ fn a_call_says_why_it_has_failed() {
     let (mut server, mut client) =
         (Node::new(SocketConfig { beside: 7, ..anywhere() }), Node::new(SocketConfig::client()));
     let (address, place, fabric) = (server.address(), server.fabric.place().unwrap(), client.fabric.clone());
-    let call =
-        |beside| fabric.call(&address, Callee { place, beside, patience: Some(Duration::from_millis(200)) });
+    let call = |beside| {
+        fabric.call(
+            &address,
+            Callee { place, beside: Some(beside), patience: Some(Duration::from_millis(200)) },
+        )
+    };
     assert_eq!(drive(&mut [&mut server, &mut client], call(8)), Err(CallError::Foreign));
     // The kernel accepts for a server that stands still.
     let waiting = [call(7), call(7)];
     pass(&mut [&mut client], 5200);
-    assert!(waiting.into_iter().all(|call| drive(&mut [&mut client], call) == Err(CallError::Busy)));
+    assert!(waiting.into_iter().all(|call| drive(&mut [&mut client], call) == Err(CallError::Silent)));
     assert!(matches!(drive(&mut [], server.fabric.connect(&address)), Err(FabricError::BadAddress(_))));
     drop(server);
     assert_eq!(drive(&mut [&mut client], call(7)), Err(CallError::Absent));
