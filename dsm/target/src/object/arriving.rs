@@ -52,20 +52,16 @@ impl<E: Env> ObjectService<E> {
         };
         let chunks: SmallVec<_, 32> = record.checksums.iter().map(|sum| Checksum(sum.get())).collect();
         let checksums = Checksums { chunk_bytes: request.chunk_bytes(), chunks: &chunks };
-        match handle
-            .container
-            .pool()
-            .store_arriving(record.offset..record.offset + record.length, checksums, next)
-            .await
-        {
+        let range = record.offset..record.offset + record.length;
+        let stored = handle.container.pool().store_arriving(range, checksums, next).await;
+        // Their buffers count against the caller's room.
+        for pull in under_way {
+            _ = pull.await;
+        }
+        match stored {
             Ok(stored) => Ok(stored.map(|stored| Pulled { bytes: None, stored: vec![[stored].into()] })),
             // The other way makes room.
-            Err(Failure::Store(Error::NoSpace(_))) => {
-                for pull in under_way {
-                    pull.await.1?;
-                }
-                Ok(None)
-            }
+            Err(Failure::Store(Error::NoSpace(_))) => Ok(None),
             Err(Failure::Store(error)) => Err(error.into()),
             Err(Failure::Pull(error)) => Err(error.into()),
         }
