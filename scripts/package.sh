@@ -41,7 +41,7 @@ programs() { # PACKAGE PROGRAM ...
 document() { # PACKAGE FILE ...
     install -D -m 644 -t "$folder/$1/usr/share/doc/$1" README.md "${@:2}"
 }
-pack() { # PACKAGE DEPENDS DESCRIPTION
+pack() { # PACKAGE DEPENDS DESCRIPTION [RECOMMENDS]
     local root=$folder/$1 needed
     needed=$(
         mkdir -p "$folder/sources/debian" && cd "$folder/sources"
@@ -58,7 +58,8 @@ Maintainer: daos-rs
 Section: admin
 Priority: optional
 Installed-Size: $(du -sk "$root" | cut -f1)
-Depends: $(printf '%s, %s' "$needed" "$2" | sed 's/^, //; s/, $//')
+Depends: $(printf '%s, %s' "$needed" "$2" | sed 's/^, //; s/, $//')${4:+
+Recommends: $4}
 Description: $3
 CONTROL
     dpkg-deb --root-owner-group --build -Zxz -z1 "$root" "$packages/$1_${version}_$architecture.deb" >/dev/null
@@ -156,9 +157,9 @@ if [ "$1" = purge ]; then
         /etc/systemd/system/*.wants/daos-account@*.service /etc/systemd/system/*.wants/daos-agent.socket
 fi
 SCRIPT
-pack daos-client "libfabric1, fuse3" "programs and library for DAOS storage
+pack daos-client fuse3 "programs and library for DAOS storage
  daos works with pools, containers, objects and files, dmg manages a system, and
- dfuse mounts containers. Programs that were written for DAOS link the library."
+ dfuse mounts containers. Programs that were written for DAOS link the library." libfabric1
 
 programs daos-s3 daos_s3
 document daos-s3 docs/s3.md

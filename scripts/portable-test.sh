@@ -49,7 +49,7 @@ tar --extract --file "$results"/daos-rs-*.tar.gz --directory "$root/tmp"
 
 # Inside, the network is libfabric 2. Last, a client outside reaches the same engine with this machine's libfabric.
 inside=(chroot "$root" "$site/bin/env" -i PATH="/usr/bin:$site/bin" LD_LIBRARY_PATH="$site/lib" DAOS_DIR=/var/tmp/engine)
-"${inside[@]}" daos_engine --dev --targets 2 --size 4GiB --fabric local,tcp >"$work/engine.log" 2>&1 &
+"${inside[@]}" daos_engine --dev --targets 2 --size 4GiB --fabric local,libfabric >"$work/engine.log" 2>&1 &
 "${inside[@]}" DAOS_ENGINE=$! without_io_uring bash -eu -o pipefail <<'SCRIPT'
 [[ $(/lib64/libc.so.6) == *"version 2.28"* && ! -e /lib64/libpmem.so.1 ]]
 for _ in {1..300}; do dmg system query >/dev/null 2>&1 && break || sleep 0.1; done

@@ -42,7 +42,8 @@ pub struct Arguments {
     /// each start [default: a quarter of the machine's memory, or of its cgroup's limit].
     #[arg(long, value_parser = daos_types::parse_size, value_name = "SIZE", conflicts_with = "config")]
     pub memory: Option<u64>,
-    /// Fabrics of a development engine: local (shared memory), socket (TCP on loopback), tcp (that and libfabric), or a list.
+    /// Fabrics of a development engine: local (shared memory), one for TCP on loopback, or both with a comma between.
+    /// Those for TCP are socket (plain sockets), libfabric, and tcp (both).
     /// Over TCP, any user of this machine can claim any user ID.
     #[arg(long, default_value = "local", conflicts_with = "config")]
     pub fabric: String,

@@ -317,11 +317,11 @@ impl Fabrics {
         for name in text.split(',') {
             match &*name.trim().to_ascii_lowercase() {
                 "local" => fabrics.local = true,
-                name @ ("tcp" | SOCKET) => {
-                    let provider = daos_xstream_ofi::provider_of(name).to_owned();
+                name @ (SOCKET | "libfabric" | "tcp") => {
+                    let provider = if name == SOCKET { SOCKET } else { daos_xstream_ofi::DEFAULT_PROVIDER };
                     fabrics.network = Some(Network {
-                        provider,
-                        has_sockets: name != SOCKET,
+                        provider: provider.to_owned(),
+                        has_sockets: name == "tcp",
                         host: default_host(),
                         port: 0,
                     });
@@ -331,7 +331,7 @@ impl Fabrics {
                     return Err(wrong(
                         "--fabric",
                         what,
-                        "name `local`, `socket` or `tcp`, or two with a comma between",
+                        "name `local`, one of `socket`, `libfabric` and `tcp`, or both with a comma between",
                     ));
                 }
             }

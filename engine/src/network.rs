@@ -26,7 +26,8 @@ pub fn open(
         provider: provider.clone(),
         place: format!("{host}:{port}"),
         has_sockets: *has_sockets,
-        peers_max: clients + reserve,
+        // Only the check of keys counts the peers of both fabrics together.
+        peers_max: (clients + reserve).div_ceil(if *has_sockets && !needs_key { 2 } else { 1 }),
         strangers_max: reserve.div_ceil(2),
         admission_timeout: needs_key.then_some(ADMISSION_TIMEOUT),
     };

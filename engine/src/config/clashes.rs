@@ -5,9 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Config, Report};
+use daos_xstream_network::port_beside;
 
-pub(super) fn check(configs: &[Config], report: &mut Report) {
+use super::{Config, Network, Report};
+
+pub(super) fn check(configs: &mut [Config], report: &mut Report) {
     paths(configs, report);
     // `--check` has its own findings about the ports of one engine.
     if configs.len() > 1 {
@@ -50,10 +52,10 @@ fn paths(configs: &[Config], report: &mut Report) {
     }
 }
 
-fn ports(configs: &[Config], report: &mut Report) {
+fn ports(configs: &mut [Config], report: &mut Report) {
     // Without a host, the ports are taken at every address.
-    let mut taken: Vec<(Option<&str>, Range<u32>, String)> = Vec::new();
-    for config in configs {
+    let mut taken: Vec<(Option<String>, Range<u32>, String)> = Vec::new();
+    for config in &*configs {
         let network = config.fabrics.network.as_ref().filter(|network| !network.host.is_empty());
         let targets =
             network.map(|network| (Some(&*network.host), network.port, config.targets, "fabric_iface_port"));
@@ -64,11 +66,29 @@ fn ports(configs: &[Config], report: &mut Report) {
             let ports = u32::from(first)..u32::from(first) + count;
             for (other_host, other, owner) in &taken {
                 let shared = ports.start.max(other.start)..ports.end.min(other.end);
-                if !shared.is_empty() && host.zip(*other_host).is_none_or(|(one, other)| one == other) {
+                if !shared.is_empty()
+                    && host.zip(other_host.as_deref()).is_none_or(|(one, other)| one == other)
+                {
                     report.problem(place(config), format!("port {} is taken by {owner}", shared.start), format!("choose another `{key}`: each target has a port, and each engine one for telemetry"));
                 }
             }
-            taken.push((host, ports, format!("`{key}` of {}", place(config))));
+            taken.push((host.map(str::to_owned), ports, format!("`{key}` of {}", place(config))));
+        }
+    }
+    // Sockets beside libfabric give way, so that a server file of release 0.4.0 stays valid.
+    for config in configs {
+        let (place, targets) = (place(config), config.targets);
+        let has_sockets = |network: &&mut Network| network.has_sockets && network.port > 0;
+        let Some(network) = config.fabrics.network.as_mut().filter(has_sockets) else { continue };
+        let mut beside = (network.port..=u16::MAX).take(targets as usize).map(port_beside);
+        let owner_of = |port: u16| {
+            let mut rivals =
+                taken.iter().filter(|(host, ..)| host.as_ref().is_none_or(|host| *host == network.host));
+            rivals.find(|(_, ports, _)| ports.contains(&port.into())).map(|(.., owner)| (port, owner))
+        };
+        if let Some((port, owner)) = beside.find_map(owner_of) {
+            report.notice(place, format!("it does not listen on sockets, because port {port} is taken by {owner}; choose another `fabric_iface_port`"));
+            network.has_sockets = false;
         }
     }
 }

@@ -77,7 +77,7 @@ pub(super) fn engines(text: &str, path: &Path, wanted: Option<usize>) -> Result<
             configs.push(Config { first_core, source, ..engine(&file, number, section, &mut report) });
         }
         membership::assign(&file, &mut configs, &mut report);
-        clashes::check(&configs, &mut report);
+        clashes::check(&mut configs, &mut report);
     }
     let notices = report.finish(&path.display().to_string())?;
     let folders: Vec<_> = configs.iter().map(|config| config.directory.clone()).collect();

@@ -57,6 +57,10 @@ const TESTS: &[(&str, fn())] = &[
     ("server_file::tiers_become_drives", server_file::tiers),
     ("server_file::scalars_are_read_as_their_keys_need", server_file::scalars),
     ("server_file::engines_of_one_file_share_a_system", server_file::several_engines),
+    (
+        "server_file::sockets_leave_other_engines_their_ports",
+        server_file::sockets_leave_other_engines_their_ports,
+    ),
     ("shutdown::signals_end_it_cleanly_under_load", shutdown::signals),
     ("first_steps::a_machine_gets_its_server_file_and_an_engine", first_steps::server_file),
     ("first_steps::a_new_server_file_fits_what_is_stored", first_steps::again),

@@ -83,3 +83,17 @@ pub fn several_engines() {
         assert!(all[0].fault_path.is_some() && all[0].fault_path == all[1].fault_path);
     }
 }
+
+/// Such a file was valid before engines had sockets.
+pub fn sockets_leave_other_engines_their_ports() {
+    let engine = |port| {
+        format!(
+            "{{targets: 1, fabric_iface_port: {port}, storage: [{}]}}",
+            RAM.replace("/e", &format!("/{port}"))
+        )
+    };
+    let all = read(&format!("secret_file: /s\nengines: [{}, {}]", engine(21_000), engine(31_000)));
+    let has_sockets =
+        all.iter().map(|config| config.fabrics.network.as_ref().expect("a network").has_sockets);
+    assert_eq!(Vec::from_iter(has_sockets), [true, false]);
+}
