@@ -1,4 +1,4 @@
-//! The limit of a request: an echo straight over libfabric, between two processes on two cores.
+//! The limit of a request: an echo straight over a socket or libfabric's shared memory, between two processes on two cores.
 
 use std::{
     collections::BTreeMap,
@@ -8,11 +8,11 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use daos_xstream::Address;
 use daos_xstream_ofi::pingpong::{Pace, Server, measure, pin_to_core};
 
-use crate::FabricName;
+use crate::{FabricName, socket_echo};
 
+const SOCKET: &str = "socket";
 const SERVER_CORE: usize = 0;
 const WARM_UP: usize = 2000;
 const REPETITIONS: usize = 3;
@@ -31,7 +31,7 @@ impl Echo {
     pub fn measure(fabric: FabricName, seconds: f64, lengths: &[usize]) -> anyhow::Result<Self> {
         let provider = match fabric {
             FabricName::Local => "shm",
-            FabricName::Tcp => "tcp;ofi_rxm",
+            FabricName::Tcp => SOCKET,
         };
         let mut median_us = BTreeMap::new();
         for &bytes in lengths {
@@ -43,7 +43,7 @@ impl Echo {
             }
             median_us.insert(bytes, best);
         }
-        Ok(Self { name: format!("raw libfabric echo over {provider}"), provider, median_us })
+        Ok(Self { name: format!("raw echo over {provider}"), provider, median_us })
     }
 
     /// Measures once more, briefly.
@@ -63,11 +63,6 @@ impl Echo {
     }
 }
 
-fn place(provider: &str, port: u16) -> anyhow::Result<Option<Address>> {
-    let address = || Ok(format!("tcp://127.0.0.1:{port}").parse::<Address>()?);
-    (provider != "shm").then(address).transpose()
-}
-
 fn round_trip_us(provider: &str, bytes: usize, rounds: usize) -> anyhow::Result<f64> {
     let mut times = round_trips(provider, bytes, Pace { warm_up: WARM_UP, rounds, pause: Duration::ZERO })?;
     times.sort_unstable();
@@ -85,7 +80,10 @@ fn round_trips(provider: &str, bytes: usize, pace: Pace) -> anyhow::Result<Vec<D
         .context("starting the far side of an echo")?;
     let mut name = String::new();
     BufReader::new(server.stdout.take().context("the far side has no output")?).read_line(&mut name)?;
-    let times = measure(provider, place(provider, 1)?.as_ref(), name.trim(), bytes, pace);
+    let times: anyhow::Result<_> = match provider {
+        SOCKET => socket_echo::measure(name.trim(), bytes, pace).map_err(Into::into),
+        _ => measure(provider, None, name.trim(), bytes, pace).map_err(Into::into),
+    };
     if times.is_err() {
         server.kill()?;
     }
@@ -100,7 +98,10 @@ pub fn serve(provider: &str, parks: bool) -> anyhow::Result<()> {
     // Nobody answers, or wants to be answered, once the near side is gone.
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     pin_to_core(SERVER_CORE)?;
-    let server = Server::open(provider, place(provider, 0)?.as_ref())?;
+    if provider == SOCKET {
+        return Ok(socket_echo::serve(parks)?);
+    }
+    let server = Server::open(provider, None)?;
     println!("{}", server.name());
     Ok(server.serve(parks)?)
 }

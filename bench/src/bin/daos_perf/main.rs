@@ -11,6 +11,7 @@ mod load;
 mod metadata;
 mod parity;
 mod random;
+mod socket_echo;
 mod spread;
 
 use std::{cell::OnceCell, path::PathBuf, time::Duration};
@@ -40,7 +41,7 @@ use crate::{echo::Echo, engine::Engine};
 /// Metadata, which replicas agree on if there are several: metadata-update (attributes of a pool), epoch-commit, container-open-close.
 /// Only if asked for: spread-put and spread-get, values of 4 KiB on all targets, with the copies that the pool has. And parity-arithmetic,
 /// and random-read: 4 KiB of a large array, which bench/storage_node.py puts beside fio.
-/// Limits: a raw libfabric echo (shm beside `local`), a raw write + fdatasync, memcpy + CRC32C.
+/// Limits: a raw echo (a socket, or libfabric's shm beside `local`), a raw write + fdatasync, memcpy + CRC32C.
 ///
 /// Examples:
 ///   daos_perf                                     everything, over both fabrics
@@ -73,7 +74,7 @@ struct Arguments {
     /// Print one JSON object per case and line.
     #[arg(short, long)]
     json: bool,
-    /// Be the far side of an echo over this libfabric provider.
+    /// Be the far side of an echo over this libfabric provider, or `socket`.
     #[arg(long, hide = true)]
     echo_server: Option<String>,
     /// As that far side, sleep while there is nothing to do.
