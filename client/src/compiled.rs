@@ -32,7 +32,7 @@ pub fn stack<E: Env>() {
         dsm::Service<E>: pool_connect;
         dsm::PoolHandle<E>: container_claim container_create container_open query refresh_map;
         dsr::Array<Objects<E>>: places punch punch_range shape size steps_to_punch_some steps_to_remove
-            steps_to_write versions width write_in_order write_ordered;
+            steps_to_write steps_to_write_narrow versions width write_in_order write_ordered;
         dsr::ChangeList<E>: next;
         dsr::Container<E>: allocate_numbers has_patch last_change learn_room newest_change;
         dsr::Document<Objects<E>>: change_if list_akeys list_dkeys list_shard outermost punch record_map

@@ -200,7 +200,7 @@ async fn rider_of<'a, E: Env>(
     bytes: &'a [u8],
 ) -> Option<Rider<'a>> {
     let file = node.handle().filter(|_| bytes.len() <= TOGETHER_BYTES_MAX && !inner.options.write_back)?;
-    let steps = file.0.array().steps_to_write(offset, bytes).await.ok()?;
+    let steps = file.0.array().steps_to_write_narrow(offset, bytes).await.ok()??;
     let home = node.0.at.borrow().address().ok()?.ordinal;
     steps.iter().all(|step| step.at.ordinal == home).then(|| Rider { steps, ride: Ride::Missed.into() })
 }

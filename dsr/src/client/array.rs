@@ -204,6 +204,21 @@ impl<T: TargetObjects> Array<T> {
         Ok(pieces.into_iter().map(step).collect())
     }
 
+    /// The same, or `None` if a dynamic array might have to be widened for them. So it changes nothing.
+    #[boxed]
+    #[doc(hidden)]
+    pub async fn steps_to_write_narrow<'a>(
+        &self,
+        offset: u64,
+        data: &'a [u8],
+    ) -> Result<Option<Vec<Step<'a>>>, DsrError> {
+        self.0.learn_layout().await?;
+        if self.0.grows() && self.0.striping().width_before(end_of(offset, data.len() as u64)?) > 1 {
+            return Ok(None);
+        }
+        self.steps_to_write(offset, data).await.map(Some)
+    }
+
     /// Where its first shard is.
     pub fn first_shard(&self) -> Result<ObjectAddress, DsrError> {
         self.0.shard(0)

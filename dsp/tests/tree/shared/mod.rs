@@ -7,6 +7,7 @@ mod content_versions;
 mod credits;
 mod drafts;
 mod edits;
+mod first_writes;
 mod full;
 mod idle;
 mod locks;

@@ -33,7 +33,7 @@ pub(super) fn mount(tree: &Tree, write_back: bool) -> Mount<SimEnv> {
     mount_with(tree, write_back).0
 }
 
-async fn create(mount: &Mount<SimEnv>, parent: &Node<SimEnv>, name: &str) -> Node<SimEnv> {
+pub(super) async fn create(mount: &Mount<SimEnv>, parent: &Node<SimEnv>, name: &str) -> Node<SimEnv> {
     mount.create(parent, name.as_bytes(), NewEntry::new(Kind::File, attributes())).await.expect("made").0
 }
 
