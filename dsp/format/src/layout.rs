@@ -56,7 +56,7 @@ pub mod akey {
 /// Flag: somebody may have written beyond the stored size, so that the array has to be asked.
 pub const WRITING: u32 = 1;
 /// Flag: the file has no holes. Without it, its targets have to be asked how much of it is stored.
-pub(crate) const DENSE: u32 = 2;
+pub const DENSE: u32 = 2;
 /// Bits above the type in the mode of a file: accounting leaves out its bytes, or the file itself.
 pub(crate) const UNCOUNTED_BYTES: u32 = 1 << 16;
 pub(crate) const UNCOUNTED_FILE: u32 = 1 << 17;

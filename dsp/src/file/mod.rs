@@ -76,6 +76,8 @@ pub(crate) struct OpenFile<T> {
     marking: Rc<Semaphore>,
     /// The last change that the entry was seen to have.
     changed: Cell<u64>,
+    /// For a sole writer: the file has no hole before this offset. 0 if its holes are not known.
+    pub(crate) dense_until: Cell<u64>,
     /// See [`File::size_seen`].
     pub(crate) size_seen: Cell<u64>,
     is_regular: bool,
@@ -425,6 +427,7 @@ impl<T: Store> OpenFile<T> {
             appending: Semaphore::new(1),
             marking: Semaphore::new(1),
             changed: Cell::new(changed),
+            dense_until: Cell::new(0),
             size_seen: Cell::new(0),
             is_regular: true,
             version: shared.version_of(changed, false),

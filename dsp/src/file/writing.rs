@@ -58,6 +58,8 @@ impl<T: Store> OpenFile<T> {
         if written > 0 {
             self.end.set(self.end.get().max(offset + written as u64));
             self.size_seen.update(|seen| seen.max(offset + written as u64));
+            self.dense_until
+                .update(|until| if offset <= until { until.max(offset + written as u64) } else { until });
             self.written_at.set(self.now());
         }
         (data, written, result.map_err(FsError::from))

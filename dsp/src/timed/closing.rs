@@ -92,20 +92,20 @@ impl<T: Store> OpenFile<T> {
             && inode.modified.abs_diff(written_at) > PRESENT_NS
     }
 
-    /// Stores `times`. With a `size`, the mark goes if the other step finds no other use.
+    /// Stores `times`. With a `size`, and whether the file is dense, the mark goes if the other step finds no other use.
     async fn store(
         &self,
         entry: &Read<T>,
         times: Times,
-        size: Option<(Reached, Step<'static>)>,
+        size: Option<(Reached, bool, Step<'static>)>,
         sole: &[u16],
     ) -> Result<(), FsError> {
-        let (reached, unused) = size.unzip();
+        let (reached, unused) = size.map(|(reached, is_dense, unused)| ((reached, is_dense), unused)).unzip();
         let is_chosen = times == Times::Own && self.has_time_chosen_since(&entry.inode);
         let own = (times == Times::Own && !is_chosen).then(|| self.time_of_writes(entry.inode.modified));
         // A writer that has died has left its time with the array alone.
         let unstored = reached
-            .map(|reached| reached.written_at)
+            .map(|(reached, _)| reached.written_at)
             .filter(|at| times != Times::Kept && *at > entry.inode.changed);
         let mut change = EntryChange::of(entry);
         if let Some(time) = own.max(unstored) {
@@ -113,8 +113,9 @@ impl<T: Store> OpenFile<T> {
         } else if is_chosen {
             change = change.changed(entry.inode.changed);
         }
-        if let Some(reached) = reached {
-            change = change.size(reached.size).marked(false);
+        if let Some((reached, is_dense)) = reached {
+            change = change.size(reached.size);
+            change = if is_dense { change.dense() } else { change.marked(false) };
         }
         self.change(&change, (Vec::from_iter(unused), None), sole).await
     }
@@ -133,7 +134,9 @@ impl<T: Store> OpenFile<T> {
         // An open of the file from here on begins its own use.
         ending.iter().for_each(|in_use| in_use.state.set(UseState::Ending));
         let sole = [flags::UNREAD, if ending.is_some() { flags::ENDS_USE } else { 0 }];
-        let stored = self.store(&entry, times, Some((Reached { size, written_at: 0 }, unused)), &sole).await;
+        let is_dense = self.dense_until.get() >= size;
+        let stored =
+            self.store(&entry, times, Some((Reached { size, written_at: 0 }, is_dense, unused)), &sole).await;
         let is_made = !is_used(&stored) && has_held(stored)?;
         ending
             .iter()
@@ -181,7 +184,7 @@ impl<T: Store> OpenFile<T> {
                 Some(step) => {
                     let end = self.array().end(Epoch::MAX).await?;
                     let reached = Reached { size: inode.size.max(end.size), written_at: end.written_at };
-                    self.store(&entry, times, Some((reached, step)), &[0, flags::UNREAD]).await
+                    self.store(&entry, times, Some((reached, false, step)), &[0, flags::UNREAD]).await
                 }
                 None => self.store(&entry, times, None, &[]).await,
             };

@@ -4,7 +4,10 @@ use daos_dsr::client::{Condition, Record};
 
 use crate::{
     directory::entry::Read,
-    format::{inode::records_of, layout::akey},
+    format::{
+        inode::records_of,
+        layout::{DENSE, akey},
+    },
     timed::flags_of,
 };
 
@@ -68,6 +71,11 @@ impl<'a, T> EntryChange<'a, T> {
     /// Sets or clears the mark. The file no longer counts as dense.
     pub(crate) fn marked(self, is_marked: bool) -> Self {
         Self { flags: Some(flags_of(self.entry.inode.options, is_marked)), ..self }
+    }
+
+    /// Clears the mark, and notes that the file has no holes.
+    pub(crate) fn dense(self) -> Self {
+        Self { flags: Some((self.entry.inode.options.to_flags() | DENSE).to_le_bytes()), ..self }
     }
 
     pub(crate) fn only_if(self, condition: Condition<'static>) -> Self {

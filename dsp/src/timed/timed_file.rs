@@ -97,6 +97,9 @@ impl<T: Store> OpenFile<T> {
         let arms = !change.entry.inode.is_being_written() && !self.may_have_written();
         let sole: &[u16] = if arms { &[flags::ARMS] } else { &[] };
         let marking = self.state.begin(Event::Mark);
+        let inode = &change.entry.inode;
+        self.dense_until
+            .set(self.shared.known_stored_bytes(inode).map_or(0, |_| inode.size.max(self.first_block())));
         if !self.try_write(&change.marked(true), Vec::new(), sole).await? {
             return Ok(false);
         }
@@ -189,7 +192,13 @@ impl<T: Store> OpenFile<T> {
             first.resize(first.len().max(offset + head), 0);
             first[offset..offset + head].copy_from_slice(&data[..head]);
             let size = found.inode.size.max((offset + length) as u64);
-            let change = EntryChange::of(&found).edited_first(&first).size(size).modified(self.now());
+            let mut change = EntryChange::of(&found).edited_first(&first).size(size).modified(self.now());
+            if !steps.is_empty()
+                && !found.inode.is_being_written()
+                && self.shared.known_stored_bytes(&found.inode).is_some()
+            {
+                change = change.dense();
+            }
             let is_made = match length < data.len() {
                 true => self.try_mark(change).await?,
                 false => self.try_write(&change, steps, &[]).await?,

@@ -156,6 +156,51 @@ fn holes_take_no_space() {
     });
 }
 
+/// With one target, a short file is written in one commit.
+#[test]
+fn only_a_file_with_holes_has_to_be_measured() {
+    for targets in [1, 3] {
+        let cluster = Cluster::new(2, targets);
+        let client = cluster.client();
+        let counted = client.clone();
+        cluster.run(&client, move |tree| async move {
+            // The writes of each time that it is open, and the bytes without holes.
+            let cases: [(&[&[(u64, usize)]], u64); 5] = [
+                (&[&[(0, 20_480)]], 20_480),
+                (&[&[(0, 1 << 20), (1 << 20, 8192)], &[(8192, 2 << 20)]], (2 << 20) + 8192),
+                (&[&[(0, 20_480), (1 << 20, 4096)]], 24_576),
+                (&[&[(0, 20_480)], &[(1 << 20, 4096)]], 24_576),
+                (&[&[(1 << 20, 4096)], &[(0, 20_480)], &[((1 << 20) + 4096, 4096)]], 28_672),
+            ];
+            for (number, (opens, stored)) in cases.into_iter().enumerate() {
+                let name = number.to_string();
+                tree.fs
+                    .create(format!("/{name}"), attributes())
+                    .await
+                    .expect("made")
+                    .close()
+                    .await
+                    .expect("closed");
+                for writes in opens {
+                    let file = tree.fs.open(format!("/{name}")).await.expect("open");
+                    for (offset, length) in *writes {
+                        file.write_at(*offset, &vec![1; *length]).await.expect("written");
+                    }
+                    file.close().await.expect("closed");
+                }
+                let inode = tree.fs.stat(format!("/{name}")).await.expect("there");
+                let before = counted.messages();
+                assert_eq!(
+                    tree.fs.root().stored_bytes_of(name.as_bytes(), &inode).await,
+                    Ok(stored),
+                    "case {number}"
+                );
+                assert_eq!(counted.messages() == before, stored == inode.size, "case {number}");
+            }
+        });
+    }
+}
+
 /// The unlink changes one vpool, which frees the data afterwards.
 #[test]
 fn the_data_of_a_removed_file_is_freed_although_engines_and_client_die_at_once() {
