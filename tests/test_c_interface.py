@@ -89,6 +89,13 @@ def test_requests_of_events_share_sends_and_leave_with_the_last_finished_event(s
         engine.stop()
 
 
+@pytest.mark.parametrize("engine", [("--size", "4GiB", "--targets", "16", "--fabric", "socket")], indirect=True)
+def test_no_call_waits_for_the_end_of_a_use_that_the_kernel_holds_back(sdk, engine, folder):
+    engine.run("daos", "container", "create", "tank", "home", "--type", "POSIX")
+    engine.run(built(sdk, "closes", folder), "tank", "home")
+    assert engine.run("daos", "filesystem", "list", "daos://tank/home/").stdout == ""
+
+
 def test_another_user_cannot_lead_a_path_into_a_container(sdk, shared_engine, folder):
     """duns_resolve_path believed each attribute user.daos, so its author chose where the caller wrote."""
     engine, program, refused = shared_engine, built(sdk, "resolve", folder), f"error {errno.EPERM}"

@@ -300,7 +300,8 @@ fn a_stat_of_a_growing_log_does_not_walk_its_lines() {
     let counted = client.clone();
     cluster.run(&client, move |tree| async move {
         let writer = tree.remount().await.create("/log", attributes()).await.expect("made");
-        for line in 0..LINES {
+        // With the last line first, the entry does not say that the log has no holes.
+        for line in [LINES - 1].into_iter().chain(0..LINES - 1) {
             writer.write(line * 50, daos_xstream::IoBuffer::copy_of(&[7; 50])).await.1.expect("written");
         }
         writer.close().await.expect("closed");
