@@ -45,7 +45,8 @@ def test_an_unknown_word_is_refused_with_the_known_ones(node):
         ({"engine": "log_mask: ERR,voss=DEBUG"}, ["log_mask", '"voss"', "vos,", "rdb"]),
         ({"engine": "scrub: lazy"}, ["lazy", "timed", "off"]),
         ({"ram": "pmem"}, ["pmem", "dcpm", "ram", "file"]),
-        ({"top": "provider: ofi+pigeon"}, ["pigeon", "fi_info"]),
+        ({"top": "provider: ofi+pigeon"}, ["pigeon", "dmg network scan"]),
+        ({"top": "provider: sockets"}, ["`socket`", "ofi+sockets"]),
     ]:
         node.write(**settings)
         for said in node.refused_start("--check"), node.refused_start():

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -66,6 +67,14 @@ def test_a_key_that_contradicts_the_provider_is_refused(folder, keys):
     with siblings_in(folder) as node:
         node.configure(node.section(0), **keys)
         assert "listen_on_sockets" in node.refused_start()
+
+
+def test_the_check_names_a_taken_port_of_the_sockets(folder):
+    with siblings_in(folder) as node:
+        node.configure(node.section(0))
+        holder = "import socket, subprocess, sys; port = socket.create_server(('', 21316)); subprocess.run(sys.argv[1:])"
+        checked = node.run(sys.executable, "-c", holder, "daos_engine", "--config", node.file, "--check")
+        assert "port 21316 is taken" in checked.stdout
 
 
 def test_an_engine_in_memory_keeps_long_writes_through_a_kill(folder):

@@ -42,8 +42,8 @@ pub struct Arguments {
     /// each start [default: a quarter of the machine's memory, or of its cgroup's limit].
     #[arg(long, value_parser = daos_types::parse_size, value_name = "SIZE", conflicts_with = "config")]
     pub memory: Option<u64>,
-    /// Fabrics of a development engine: local (shared memory), one for TCP on loopback, or both with a comma between.
-    /// Those for TCP are socket (plain sockets), libfabric, and tcp (both).
+    /// Fabrics of a development engine: local (shared memory), a network on loopback, or a pair such as local,socket.
+    /// The networks are socket (plain TCP), libfabric, and tcp (sockets beside libfabric).
     /// Over TCP, any user of this machine can claim any user ID.
     #[arg(long, default_value = "local", conflicts_with = "config")]
     pub fabric: String,

@@ -325,6 +325,16 @@ fn network(config: &Config, runs: bool) -> Vec<Finding> {
     }
     // Whether a port is taken is known only if nobody here has it for good reason.
     let ports = if runs { 0..1 } else { u32::from(network.port)..u32::from(network.port) + config.targets };
+    let is_in_use = |port: &u16| {
+        TcpListener::bind((address, *port)).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+    };
+    let with_sockets = ports
+        .clone()
+        .filter_map(|port| u16::try_from(port).ok())
+        .filter(|port| network.has_sockets && *port > 0);
+    let beside = with_sockets.map(daos_xstream_network::port_beside).find(is_in_use).map(|port| {
+        Careful(format!("port {port} is taken, so clients of its target need libfabric: ss -ltnp shows by whom; or choose another fabric_iface_port"))
+    });
     let taken = ports.filter_map(|port| {
         let port = u16::try_from(port).ok()?;
         let error = TcpListener::bind((address, port)).err()?;
@@ -338,7 +348,7 @@ fn network(config: &Config, runs: bool) -> Vec<Finding> {
             _ => Wrong(format!("{host}:{port}: {error}")),
         })
     });
-    let first = taken.take(1).next();
+    let first = taken.take(1).next().or(beside);
     vec![
         first
             .unwrap_or_else(|| Good(format!("{host} is an address of this machine, and its ports are free"))),

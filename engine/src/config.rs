@@ -331,7 +331,7 @@ impl Fabrics {
                     return Err(wrong(
                         "--fabric",
                         what,
-                        "name `local`, one of `socket`, `libfabric` and `tcp`, or both with a comma between",
+                        "name `local`, `socket`, `libfabric` or `tcp`, or a pair such as `local,socket`",
                     ));
                 }
             }

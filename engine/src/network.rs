@@ -35,8 +35,8 @@ pub fn open(
         FabricError::Failed(match &**provider {
             SOCKET => format!("{error}; choose an address of this machine as fabric_iface, and a free fabric_iface_port"),
             _ => format!(
-                "{error} (provider {provider} at {host}); choose a provider and an address that this machine has: fi_info \
-                 lists them"
+                "{error} (provider {provider} at {host}); choose a provider and an address that dmg network scan \
+                 lists, such as `socket`, which needs no libfabric"
             ),
         })
     })

@@ -97,7 +97,7 @@ fn normalise(file: &mut ServerFile, report: &mut Report) {
         Some(false) if file.provider == SOCKET => {
             report.problem(
                 "listen_on_sockets",
-                "the provider `socket` has no other way",
+                "the provider `socket` always uses sockets",
                 "leave the key out",
             );
         }
@@ -148,6 +148,13 @@ fn provider(written: &str, report: &mut Report) -> String {
             "provider",
             format!("{written:?} is not one provider"),
             "name one that dmg network scan lists",
+        );
+    }
+    if written == "sockets" {
+        report.problem(
+            "provider",
+            "`sockets` is ambiguous",
+            "write `socket` for plain TCP, or `ofi+sockets` for libfabric's trial provider",
         );
     }
     let name = match written.strip_prefix("ucx+") {

@@ -82,7 +82,9 @@ impl Init {
 /// The name without `ofi+`. It goes into the file unquoted.
 fn provider(text: &str) -> Result<String, &'static str> {
     let name = text.trim_start_matches("ofi+");
+    // A slip for `socket`, and a trial provider of libfabric.
     let is_name = !name.is_empty()
+        && text != "sockets"
         && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_;".contains(letter));
     is_name
         .then(|| name.to_owned())

@@ -165,7 +165,8 @@ fn only_a_file_with_holes_has_to_be_measured() {
         let counted = client.clone();
         cluster.run(&client, move |tree| async move {
             // The writes of each time that it is open, and the bytes without holes.
-            let cases: [(&[&[(u64, usize)]], u64); 5] = [
+            type Writes = &'static [(u64, usize)];
+            let cases: [(&[Writes], u64); 5] = [
                 (&[&[(0, 20_480)]], 20_480),
                 (&[&[(0, 1 << 20), (1 << 20, 8192)], &[(8192, 2 << 20)]], (2 << 20) + 8192),
                 (&[&[(0, 20_480), (1 << 20, 4096)]], 24_576),
