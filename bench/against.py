@@ -57,7 +57,7 @@ FIGURES = (
     Figure("fetches of 64 B by 16, /s", "kv-fetch", 64, 16, "ops_per_s"),
     Figure("update of 64 B, µs", "kv-update", 64, 1, "p50_us"),
     Figure("updates of 64 B by 16, /s", "kv-update", 64, 16, "ops_per_s"),
-    Figure("fetch of 64 B over tcp, × a raw echo", "kv-fetch", 64, 1, "ratio", fabric="tcp"),
+    Figure("fetch of 64 B over tcp, µs", "kv-fetch", 64, 1, "p50_us", fabric="tcp"),
     Figure("durable update of 64 B, × a raw write + flush", "kv-update-durable", 64, 1, "ratio"),
     Figure("file creates by 64 callers, /s", "file-create", 0, 64, "ops_per_s"),
     Figure("array writes of 1 MiB by 8, /s", "array-write", 1 << 20, 8, "ops_per_s"),
