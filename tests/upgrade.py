@@ -36,10 +36,11 @@ RANKS = range(3)
 NAMES = 60
 # Changes that must be acknowledged in each state of the system.
 CHANGES = 20
-# Engines with ports from 21000 on have their sockets from 11000 on.
+# The engines have ports from 20000 on, so their sockets have those from 10000 on.
 FIREWALL = """ip link set lo up
-nft 'table ip firewall { chain input { type filter hook input priority 0; tcp dport 11000-11255 drop; }; }'
-exec "$@"
+nft 'table ip firewall { chain input { type filter hook input priority 0; tcp dport 10000-19999 counter drop; }; }'
+"$@"
+nft list table ip firewall | grep 'counter packets [1-9]' || { echo "the firewall has dropped nothing" >&2; exit 1; }
 """
 
 
@@ -356,7 +357,7 @@ def main() -> None:
         parser.error("the old and the new engine are the same file")
     if options.firewall:
         again = [sys.executable, __file__, "--old", str(old), "--new", str(new)]
-        os.execvpe("unshare", ["unshare", "--net", "sh", "-ec", FIREWALL, "sh", *again], {**os.environ, "FIRST_PORT": "21000"})
+        os.execvp("unshare", ["unshare", "--net", "sh", "-ec", FIREWALL, "sh", *again])
     print(f"old: {old}\nnew: {new}", flush=True)
     # Engines and mounts would outlive this process.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
