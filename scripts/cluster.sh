@@ -32,7 +32,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 case $command in
-up | kill | stop | start | wipe | freeze | thaw | cut | heal | status | down) ;;
+up | kill | stop | start | wipe | freeze | thaw | cut | slow | heal | status | down) ;;
 -h | --help | help) usage && exit ;;
 *) usage >&2 && exit 2 ;;
 esac
