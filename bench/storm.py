@@ -29,7 +29,8 @@ from nodes import ComputeNode
 
 JOB, OTHER = 41001, 41002
 CLIENTS_PER_PROCESS = 500
-IDLE_SECONDS = 12
+# One round of the engine's pings.
+IDLE_SECONDS = 20
 # A client counts as idle, and pings at the lower rate, this long after its last request.
 BUSY_SECONDS = 6
 OWN_NETWORK = 'ip link set lo up; echo 2048 65535 >/proc/sys/net/ipv4/ip_local_port_range; exec "$@"'

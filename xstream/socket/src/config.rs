@@ -34,8 +34,8 @@ impl SocketConfig {
         Self {
             place: Some(place),
             peers_max: 1 << 15,
-            keep_alive_idle: Duration::from_secs(10),
-            keep_alive_timeout: Duration::from_secs(30),
+            keep_alive_idle: Duration::from_secs(20),
+            keep_alive_timeout: Duration::from_secs(20),
             ..Self::client()
         }
     }

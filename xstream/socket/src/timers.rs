@@ -15,6 +15,8 @@ use crate::{
 const CHECKS_MAX: usize = 64;
 /// Open connections are looked at on ticks of this part of the keep-alive time. So many idle ones share a wake-up.
 const TICKS_PER_IDLE: u32 = 16;
+/// A resting client waits so much longer before a ping: longer than its server does.
+const RESTING_FACTOR: u32 = 12;
 
 pub(crate) struct Life {
     heard_at: Time,
@@ -108,7 +110,8 @@ impl Connection {
             }
             self.life.hear(now);
         }
-        let ping_at = self.life.heard_at + if self.life.is_resting(shared) { idle * 6 } else { idle };
+        let ping_at =
+            self.life.heard_at + if self.life.is_resting(shared) { idle * RESTING_FACTOR } else { idle };
         if self.life.pinged_at.is_none() && ping_at <= now {
             self.send_control(shared, Frame::Ping)?;
             self.life.pinged_at = Some(now);

@@ -96,7 +96,7 @@ fn eager_data_is_bounded_and_expires() {
     all.iter().for_each(|(_, peer)| server.fabric.admit(*peer));
     let kept = Vec::from_iter(all.iter_mut().map(|(raw, _)| flood(raw, &mut server)));
     assert!(kept[0] <= 16 && (60..=64).contains(&kept[4]), "{kept:?} MiB");
-    pass(&mut [&mut server], 12_000);
+    pass(&mut [&mut server], 22_000);
     assert_eq!(server.fabric.load(), (5, 0, 0));
 }
 
@@ -112,6 +112,21 @@ fn what_waits_for_a_peer_that_does_not_read_is_bounded() {
             server.inbox.closed.is_empty()
         });
         assert!(rounds.count() < 200);
+    }
+}
+
+/// Its answers always find messages waiting, which made it count as one that does not read.
+#[test]
+fn a_peer_that_reads_may_ask_for_ever_on_a_full_link() {
+    let mut server = Node::new(anywhere());
+    let (mut raw, peer) = Raw::welcomed(&mut server);
+    for _ in 0..6 {
+        while server.fabric.send(peer, &[&[0; 16_000]]).is_ok() {}
+        raw.send(&mut server, &Frame::Ping.to_bytes().repeat(2000));
+        run_until(&mut [&mut server], |nodes| {
+            raw.is_closed() || nodes[0].fabric.send(peer, &[b"room"]).is_ok()
+        });
+        assert_eq!(server.inbox.closed, []);
     }
 }
 
