@@ -195,11 +195,14 @@ impl Fabric for Network {
         let Inner { sockets, libfabric, warmth, skipped, .. } = &*self.0;
         let Some(libfabric) = libfabric.get() else { return sockets.poll(limit, sink) };
         let is_warm = [0, 1].map(|which| warmth[which].get() > 0);
-        let polls_both = is_warm[0] == is_warm[1] || skipped.get() >= COLD_PAUSE;
+        let polls_both = is_warm == [true; 2] || skipped.get() >= COLD_PAUSE;
         skipped.set(if polls_both { 0 } else { skipped.get() + 1 });
+        // Two cold ones take turns, so that a call over shared memory waits for one system call at most.
+        let is_due =
+            if is_warm == [false; 2] { [0, 1].map(|turn| skipped.get() % 2 == turn) } else { is_warm };
         let found = [
-            if polls_both || is_warm[0] { sockets.poll(limit, sink) } else { 0 },
-            if polls_both || is_warm[1] { libfabric.poll(limit, &mut Marked(sink)) } else { 0 },
+            if polls_both || is_due[0] { sockets.poll(limit, sink) } else { 0 },
+            if polls_both || is_due[1] { libfabric.poll(limit, &mut Marked(sink)) } else { 0 },
         ];
         for (warmth, found) in warmth.iter().zip(found) {
             warmth.set(if found > 0 { WARM_POLLS } else { warmth.get().saturating_sub(1) });
