@@ -286,8 +286,10 @@ impl<E: Env> Service<E> for SystemService {
                     Err((status, text)) => responder.fail(status, text),
                 }
             }
-            STOP => responder
-                .fail(Status::NOT_PERMITTED, "only root and the user who runs the engine may do this"),
+            STOP => responder.fail(
+                Status::NOT_PERMITTED,
+                "only root and the user who runs the engine may do this, with a key or from the same node (fabric local)",
+            ),
             FORMAT | NODE_KEY => responder.fail(
                 Status::NOT_PERMITTED,
                 "only root and the user who runs the engine may do this, from the same node (fabric local)",
