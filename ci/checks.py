@@ -113,8 +113,12 @@ REAL_TIME = (
     *("xstream/devices/", "xstream/local/", "xstream/network/", "xstream/ofi/", "xstream/secure/"),
     *("xstream/socket/", "xstream/uring/"),
 )
-# It takes the memory after two rounds as its baseline. Beside other processes, libfabric's pools fill only later.
-ALONE_TEST = "xstream/ofi/tests/deaths.rs"
+ALONE_TESTS = (
+    # It takes the memory after two rounds as its baseline. Beside other processes, libfabric's pools fill only later.
+    "xstream/ofi/tests/deaths.rs",
+    # It measures processor time, which other processes inflate through the caches and the host.
+    "bench/tests/pauses.rs",
+)
 # It makes loop devices, so --quick leaves it out.
 ROOT_TEST = "xstream/devices/tests/page_cache.rs"
 # They count their peers. A process of another check may still call the free port that one of their endpoints gets.
@@ -123,7 +127,7 @@ OWN_NETWORK = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"',
 
 
 def without_slow(checks: list[Check]) -> list[Check]:
-    """The same test binaries, which skip the tests of ci/slow.txt, without the one that needs the machine for itself."""
+    """The same test binaries, which skip the tests of ci/slow.txt, without those that need the machine for themselves."""
     slow: dict[str, list[str]] = {}
     for line in (REPOSITORY / "ci/slow.txt").read_text().splitlines():
         if line and not line.startswith("#"):
@@ -138,8 +142,7 @@ def without_slow(checks: list[Check]) -> list[Check]:
         if unknown := [test for test in tests if f"{test}: test" not in listed]:
             sys.exit(f"checks: ci/slow.txt names tests that {source} does not have: {', '.join(unknown)}")
         by_name[source] = replace(by_name[source], command=(*command, "--exact", *(f"--skip={test}" for test in tests)))
-    del by_name[ALONE_TEST]
-    return list(by_name.values())
+    return [check for check in by_name.values() if check.name not in ALONE_TESTS]
 
 
 def rust_tests() -> list[Check]:
@@ -154,7 +157,7 @@ def rust_tests() -> list[Check]:
             folder = Path(message["manifest_path"]).parent
             source = Path(message["target"]["src_path"]).relative_to(REPOSITORY)
             lane = Lane.WAITS if str(source).startswith(REAL_TIME) else Lane.COMPUTES
-            lane = Lane.ALONE if str(source) == ALONE_TEST else lane
+            lane = Lane.ALONE if str(source) in ALONE_TESTS else lane
             apart = OWN_NETWORK if has_namespaces and str(source).startswith(COUNT_PEERS) else ()
             checks.append(Check(str(source), lane, (*apart, message["executable"]), folder))
     if not checks:

@@ -70,6 +70,6 @@ picture busy 1200 1150
 picture dark 1200 1150 --blink-settings=preferredColorScheme=0
 picture phone 500 1200
 cluster kill 1
-shows "engine 1 does not answer" "lack a replica" "does not answer: the system goes on without it"
+shows "engine 1 does not answer" "engine 1: " "lack a replica" "does not answer: the system goes on without it"
 picture degraded 1200 1150
 echo "the page shows an idle system, a busy one, and one without an engine"

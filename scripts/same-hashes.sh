@@ -36,5 +36,5 @@ compare 200 --cluster
 compare 60 --cluster --membership
 compare 500 --disks
 compare 40
-for world in --mounts --history --accounting --filling --rogue; do compare 20 $world; done
+for world in --mounts --history --accounting --filling --undo --rogue; do compare 20 $world; done
 exit $differs

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Many seeds of the cluster simulator, as fast as they go: scripts/seeds.sh [--membership | --mounts | --sharing | --history | --accounting | --filling | --rogue | --disks] FIRST COUNT [JOBS]
+# Many seeds of the cluster simulator, as fast as they go: scripts/seeds.sh [--membership | --mounts | --sharing | --history | --accounting | --filling | --undo | --rogue | --disks] FIRST COUNT [JOBS]
 #
 # Builds the simulator with all optimisation and all assertions. Prints each seed that breaks a rule, and a line
 # for each hundred. So a run may be ended at any time, and go on from there. Exit code 0: no rule was broken.
@@ -7,7 +7,7 @@ set -euo pipefail
 kind=(--cluster)
 case ${1:-} in
 --membership) kind+=("$1") && shift ;;
---mounts | --sharing | --history | --accounting | --filling | --rogue | --disks) kind=("$1") && shift ;;
+--mounts | --sharing | --history | --accounting | --filling | --undo | --rogue | --disks) kind=("$1") && shift ;;
 esac
 if [ $# -lt 2 ]; then sed -n '2,5s/^# \{0,1\}//p' "$0" && exit 2; fi
 first=$1 end=$(($1 + $2)) jobs=${3:-0} failed=0

@@ -21,7 +21,8 @@ def parallel_hdf5(tmp_path_factory):
 @pytest.fixture(scope="module")
 def models():
     environment = subprocess.check_output([REPOSITORY / "scripts/venv.sh", "models"], text=True).strip()
-    return [f"{environment}/bin/python", "-B", SOURCES / "models.py"]
+    # Without its cached bytecode, each import of PyTorch takes half a minute.
+    return ["env", "PYTHONDONTWRITEBYTECODE=", f"{environment}/bin/python", SOURCES / "models.py"]
 
 
 def test_parallel_hdf5(home, parallel_hdf5):
@@ -51,7 +52,7 @@ def torch_job(engine, models, python_site, folder):
     environment = {**engine.environment, "PYTHONPATH": str(python_site), "GLOO_SOCKET_IFNAME": "lo"}
 
     def run(scenario, ranks):
-        command = [*models[:2], SOURCES / "torch_checkpoints.py", scenario, folder / scenario, str(ranks)]
+        command = [*models[:-1], SOURCES / "torch_checkpoints.py", scenario, folder / scenario, str(ranks)]
         processes = [subprocess.Popen([*command, str(rank)], env=environment) for rank in range(ranks)]
         try:
             return [process.wait(TIMEOUT_SECONDS) for process in processes]
@@ -92,4 +93,4 @@ def test_torch_example_of_the_manual(engine, models, python_site):
     engine.run("daos", "container", "create", "tank", "steps", "--transactional")
     page = (REPOSITORY / "docs/checkpoints.md").read_text()
     (example,) = [block.split("```")[0] for block in page.split("```python\n") if block.startswith("import torch")]
-    engine.run(*models[:2], "-c", example, env={**engine.environment, "PYTHONPATH": str(python_site)})
+    engine.run(*models[:-1], "-c", example, env={**engine.environment, "PYTHONPATH": str(python_site)})

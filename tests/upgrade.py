@@ -2,7 +2,7 @@
 
 Before the last one is upgraded, another one goes back once. After each restart, fresh clients must find all that was acknowledged.
 New clients are refused until the last engine is upgraded, and so is the handover of the mounts, which then has to succeed.
-Each mount has a written file and a removed one open all the while.
+Each mount has a written file and a removed one open all the while. A second pool is short of space, and has no hollow extent before the end.
 In the end clients of both releases write and read, and the new engines survive a crash.
 """
 
@@ -261,6 +261,12 @@ class MixedCluster(Cluster):
         return int(self.json("dmg", "system", "get-prop")["feature_level"])
 
 
+def save_checkpoints(clients: System) -> None:
+    """Writes the size of the pool `tight`, to one name."""
+    for _ in range(12):
+        clients.run("daos", "filesystem", "put", "daos://tight/job/last", input="x" * (20 << 20))
+
+
 def upgrade(cluster: MixedCluster) -> None:
     old, new = (System(cluster.folder, cluster.builds[build]) for build in ("old", "new"))
     cluster.start(len(RANKS), copies=1, size_gib=4)
@@ -269,6 +275,8 @@ def upgrade(cluster: MixedCluster) -> None:
     for label in ("scratch", "bucket", "of-c"):
         old.run("daos", "container", "create", "tank", label, "--type", "POSIX")
     old.run("daos", "container", "set-prop", "tank", "bucket", "--properties", "s3:on")
+    old.run("dmg", "pool", "create", "--size", "240MiB", "tight")
+    old.run("daos", "container", "create", "tight", "job", "--type", "POSIX")
     first_level = cluster.feature_level()
     writers = [Writer("home"), Writer("scratch", writes_back=True), BucketWriter("bucket", new_key(old))]
     machine = Installation(cluster.folder, old.programs)
@@ -313,6 +321,11 @@ def upgrade(cluster: MixedCluster) -> None:
                 writer.wait_for_changes()
             cluster.start_engine(rank, build)
             check()
+            if cluster.intended.count("old") == 1:
+                save_checkpoints(old)
+        assert new.json("daos", "container", "query", "tight", "job")["whole_from"] == 0, "an old engine could not open this"
+        save_checkpoints(old)
+        assert new.json("daos", "container", "query", "tight", "job")["whole_from"] > 0, "large files do not go first"
         assert cluster.have_led == {"old", "new"}, f"only {cluster.have_led} engines have led beside the others"
         assert all(hand_over()), "a mount was not handed over"
         check()

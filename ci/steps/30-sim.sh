@@ -2,7 +2,8 @@
 # Runs the cluster simulator: ci/steps/30-sim.sh [engine | cluster | membership | mounts | sharing | history | accounting | rogue | disks | more | canaries]  (all if left out)
 #
 # These seeds must break no rule: 201 with one engine, 200 with several and 300 more, 100 with mounts, 100 that fill a pool or a quota.
-# Neither may 100 with shared files, 24 with undo and mirrors, 100 with a rogue user, 500 with disks that go back, or 60 with changes of membership.
+# Neither may 100 with shared files, 24 with undo and mirrors, 60 with history under pressure,
+# 100 with a rogue user, 500 with disks that go back, or 60 with changes of membership.
 # Without DAOS_ALL_SEEDS, which scripts/test.sh --full sets, only the first ones run, and the canaries that take few seeds.
 # The same seed must give the same hash twice. Planted bugs must be found.
 set -euo pipefail
@@ -87,6 +88,11 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
         sim --history --seeds "$(extent 4 24)"
         sim --history --seeds "$(extent 1 2)" --twice
         sim --history --seeds 100 --canary
+        sim --undo --seeds "$(extent 10 60)"
+        sim --undo --seeds "$(extent 1 2)" --twice
+        # The leader loses power while a writer waits for room.
+        sim --undo --seed 261137865
+        sim --undo --seeds 100 --canary
         ;;
     accounting)
         sim --accounting --seeds "$(extent 2 24)"
@@ -100,6 +106,8 @@ for part in ${1:-engine cluster membership mounts sharing history accounting rog
     disks)
         sim --disks --first 0 --seeds "$(extent 32 500)"
         sim --disks --seeds "$(extent 2 16)" --twice
+        # One drive has the last commit mark at a crash, and the table of the other is damaged.
+        sim --disks --story sound-drive --seed 235
         # An engine asks to stop while the others join a new leader.
         sim --disks --story old-after-shutdown --seed 468
         # An engine is let go between two terms of its vpool.

@@ -361,6 +361,11 @@ impl<E: Env> Client<E> {
         Ok(self.service.members_remove(rank).await?)
     }
 
+    /// Where engines run, or ran last. For administrators.
+    pub async fn machines(&self) -> Result<crate::Machines, DaosError> {
+        Ok(self.service.machines().await?)
+    }
+
     /// The removed ranks, in order. An older `daos.json` may still name them.
     pub async fn members_removed(&self) -> Result<Vec<u32>, DaosError> {
         Ok(self.service.members_removed().await?)

@@ -34,7 +34,7 @@ pub fn stack<E: Env>() {
         dsr::Array<Objects<E>>: places punch punch_range shape size steps_to_punch_some steps_to_remove
             steps_to_write steps_to_write_narrow versions width write_in_order write_ordered;
         dsr::ChangeList<E>: next;
-        dsr::Container<E>: allocate_numbers has_patch last_change learn_room newest_change;
+        dsr::Container<E>: allocate_numbers has_patch last_change learn_room newest_change punches;
         dsr::Document<Objects<E>>: change_if list_akeys list_dkeys list_shard outermost punch record_map
             record_size remove remove_dkey rewrite shards_and_place_of;
         dsr::Kv<Objects<E>>: list punch put_all remove shards swap version;
@@ -52,7 +52,8 @@ pub fn stack<E: Env>() {
             read_chunk seek set_attributes set_extended_attribute size stat stored_bytes sync test_lock unlock
             apply_flags stored_bytes_of refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
-            create_filled draft edit make_files_dynamic open_and_peek open_with publish scan versions write_file;
+            create_filled draft edit make_files_dynamic open_and_peek open_with publish scan write_file;
+        fs::Fs<Objects<E>>: inode_of_object lost_version newest_versions removals subfolders;
         fs::Fs<Objects<E>>: account counted_at distrust_sums folder_usage path_of_account quotas quotas_of
             folders_of_linked set_limits stop_accounting;
         fs::accounting::Watch<E>: renew;
@@ -68,12 +69,14 @@ pub fn stack<E: Env>() {
             vpools_per_target;
         Container<E>: changes commit flush hold mount_newest send;
         copy::Restore<E>: new;
+        copy::Undelete<E>: new;
         history::ObjectChanges<E>: next;
         history::Sending<E>: next;
     }
     compile(generic_calls::<E>);
     compile(copies::<E>);
     black_box(fs::mount::Mount::<E>::new as *const ());
+    black_box(fs::mount::Mount::<E>::of_past as *const ());
 }
 
 /// Reaches the boxed functions below calls that are generic over their arguments.
@@ -105,7 +108,7 @@ async fn generic_calls<E: Env>(
 async fn copies<E: Env>(
     container: &Container<E>,
     files: &Fs<Objects<E>>,
-    restore: &copy::Restore<E>,
+    (restore, undelete): (&copy::Restore<E>, &copy::Undelete<E>),
     path: &Path,
     options: copy::CopyOptions,
 ) {
@@ -114,4 +117,5 @@ async fn copies<E: Env>(
     let _ = copy::export_with(container.env(), files, b"", path, options, trust, |_| {}).await;
     let _ = copy::between_with(container, b"", container, b"", options, trust, |_| {}).await;
     let _ = restore.run(|_| {}).await;
+    let _ = undelete.run(|_| {}).await;
 }

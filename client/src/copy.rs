@@ -40,7 +40,7 @@ mod restore;
 pub use between::between_with;
 pub(crate) use originals::stored_data;
 pub use privileges::Trust;
-pub use restore::{Restore, Step};
+pub use restore::{DROPPED, Restore, Step, Undelete};
 
 /// How often a copy is begun, if the engine restarts again and again.
 const ATTEMPTS_MAX: u32 = 4;
@@ -112,6 +112,14 @@ pub enum CopyError {
         /// Some of them, each with its reason on a line.
         first: String,
     },
+    /// A restore has left out some paths. Everything else was restored.
+    #[error("{} files or folders were not restored; all others were", left.len())]
+    Partial {
+        /// What was restored.
+        done: Progress,
+        /// The paths in the container, sorted, each with the reason.
+        left: Vec<(Vec<u8>, String)>,
+    },
 }
 
 impl CopyError {
@@ -120,7 +128,7 @@ impl CopyError {
         match self {
             Self::Local { error, .. } => error.raw_os_error().unwrap_or(5),
             Self::Container { error, .. } => error.errno(),
-            Self::Changed(_) | Self::Damaged { .. } => 5,
+            Self::Changed(_) | Self::Damaged { .. } | Self::Partial { .. } => 5,
         }
     }
 

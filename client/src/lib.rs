@@ -92,6 +92,7 @@ pub use umask::own_attributes;
 
 pub use bytes::Bytes;
 pub use daos_dsm::rpc::handles::{ContainerInfo, Evicts, OpenMode};
+pub use daos_dsm::rpc::machines::{Machine, Machines};
 pub use daos_dsm::rpc::node_keys::{NodeEntry, NodeLimits};
 pub use daos_dsm::rpc::notices::{Finding, Notice};
 pub use daos_dsm::rpc::quotas::{QuotaAmount, QuotaChange, QuotaLimit, QuotaSubject, QuotaUse};

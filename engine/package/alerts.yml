@@ -43,7 +43,7 @@ groups:
     labels: { severity: ticket }
     annotations:
       summary: The {{ $labels.tier }} tier of target {{ $labels.target }} of engine {{ $labels.rank }} is more than nine tenths full
-      description: Remove something, keep less history, or run dmg pool resize. The oldest history goes by itself when a pool is full.
+      description: Remove something, keep less history, or run dmg pool resize. History goes by itself when a pool is full, except for 1.6 % of the pool.
   - alert: DaosCallsFail
     expr: sum by (job, instance, module) (rate(engine_operations_failed_total[5m])) / sum by (job, instance, module) (rate(engine_operations_seconds_count[5m])) > 0.1
     for: 10m

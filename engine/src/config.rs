@@ -24,6 +24,7 @@ use daos_xstream_secure::BulkEncryption;
 
 pub(crate) use self::report::{Report, wrong};
 pub use self::{
+    hardware::host_name,
     report::ConfigError,
     tiers::{DRIVES_MAX, DriveClass, DriveConfig},
 };

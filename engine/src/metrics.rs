@@ -155,6 +155,10 @@ impl Published {
         }
         let fullest = "How full the fullest tier of any one vpool of the target is.";
         self.gauge("engine_space_fullest_percent", fullest, usage.fullest_percent);
+        let shed = "Bytes of history that went early: data of large dead files, and the oldest moments of a vpool that was short of space.";
+        for (step, bytes) in [("large", usage.aging.hollowed_bytes), ("moments", usage.aging.cut_bytes)] {
+            self.labelled_counter("engine_history_shed_bytes_total", ("step", step), shed, bytes);
+        }
         let since = "Bytes in the logs since their last checkpoints: what a restart would replay.";
         self.gauge("engine_log_bytes_since_checkpoint", since, usage.log.bytes_used);
         let commits = "Durable writes to the logs; one carries all that was sealed meanwhile.";

@@ -107,6 +107,10 @@ pub async fn start(
         rank,
         storage: superblock.uuid,
         fault_domain: config.fault_path.clone().unwrap_or_else(|| format!("node{rank}")),
+        description: Some(daos_dsm::rpc::machines::Description {
+            host: crate::config::host_name(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        }),
         bytes: superblock.capacity(),
         memory_bytes: config.memory_budget / u64::from(config.targets),
         trust_stated_identity: config.format_when_empty,

@@ -12,8 +12,8 @@ fuzz_target!(|body: &[u8]| {
         assert!(data <= body.len());
     }
     let _ = (QueryReply::parse(body), QueryReply::parse_with_time(body), Granted::parse(body));
-    use EnumerateKind::{Akeys, Dkeys, Extents, Keys, Objects};
-    for kind in [Keys, Dkeys, Akeys, Objects, Extents] {
+    use EnumerateKind::{Akeys, Dkeys, Extents, Keys, Objects, Punches};
+    for kind in [Keys, Dkeys, Akeys, Objects, Extents, Punches] {
         let mut entries = 0usize;
         if parse_enumerated(kind, body, |_| entries += 1).is_ok() {
             assert!(entries <= body.len());

@@ -11,7 +11,7 @@ use daos_dsm::{
     access::{Capabilities, Identity},
     client::{Caller, ClientConfig, PoolSpec, Service},
     rpc::{
-        control::{ContainerProperties, Label, Name},
+        control::{ContainerProperties, History, Label, Name},
         hosting::VpoolName,
         redundancy::Redundancy,
         sizes::PoolSize,
@@ -471,9 +471,17 @@ impl Cluster {
             for number in 0..shared.plan.containers {
                 let label = format!("box{number}").parse().ok();
                 let rd_fac = if number == 0 && shared.plan.has_level { shared.plan.most_copies() } else { 0 };
-                let properties = ContainerProperties { rd_fac, ..ContainerProperties::transactional() };
+                // Only one side may choose what history goes. A target takes any aggregation for a cut, and drops what is older.
+                let history = if shared.plan.aggregates { History::All } else { History::default() };
+                let properties =
+                    ContainerProperties { rd_fac, history, ..ContainerProperties::transactional() };
                 let uuid = pool.container_create(label, properties, None).await?;
-                shared.model.borrow_mut().container_made(uuid);
+                let model = &mut *shared.model.borrow_mut();
+                model.container_made(uuid);
+                if history == History::All {
+                    // Targets have their own records in the first epoch, and aggregate it.
+                    model.containers[number].aggregated.push((1, 1));
+                }
             }
             if shared.plan.helper == Some(Helper::Tree) {
                 let label = "files".parse().ok();

@@ -200,6 +200,8 @@ impl Cluster {
         self.sim.block_on(&self.admin, |env| async move {
             let is_true = |notice: &Notice| match &*notice.kind {
                 "WentBack" => shared.decay.damaged_logs.borrow().contains(&(notice.rank as usize)),
+                // Containers reach their quotas here, and pools have room.
+                "HistoryCut" => notice.text.contains("because a quota"),
                 kind => ["Unread", "NoUndo", "ReplicasSet", "DroppedFrame"].contains(&kind),
             };
             let story = match shared.service(&env).notices().await {

@@ -71,6 +71,9 @@ struct Arguments {
     /// Simulates mounts with write-back that fill a pool or a quota instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "accounting", "disks", "scale"])]
     filling: bool,
+    /// Simulates a job whose history fills a pool or a quota, beside users who read the past and undo removals, instead.
+    #[arg(long, conflicts_with_all = ["cluster", "mounts", "sharing", "history", "accounting", "filling", "rogue", "disks", "scale"])]
+    undo: bool,
     /// Simulates a user who sends odd requests and forges records, beside ordinary users, instead.
     #[arg(long, conflicts_with_all = ["cluster", "mounts", "history", "accounting", "filling", "disks", "scale"])]
     rogue: bool,
@@ -189,6 +192,7 @@ fn main() -> ExitCode {
             arguments.history,
             arguments.accounting,
             arguments.filling,
+            arguments.undo,
             arguments.rogue,
         ])
         .find(is_wanted)

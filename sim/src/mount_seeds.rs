@@ -1,11 +1,11 @@
-//! `sim --mounts`, `--sharing`, `--history`, `--accounting`, `--filling` and `--rogue`: seeds, canaries and rates of file systems.
+//! `sim --mounts`, `--sharing`, `--history`, `--accounting`, `--filling`, `--undo` and `--rogue`: seeds, canaries and rates of file systems.
 
 use std::{
     io::{self, Write},
     process,
 };
 
-use daos_sim::mounts::{self, Outcome, Promise, accounting, filling, history, rogue, scaling, sharing};
+use daos_sim::mounts::{self, Outcome, Promise, accounting, filling, history, rogue, scaling, sharing, undo};
 use daos_xstream::Defect;
 
 use crate::Arguments;
@@ -17,12 +17,13 @@ pub struct World {
     pub canaries: &'static [(&'static str, Defect, Promise)],
 }
 
-pub static WORLDS: [World; 6] = [
+pub static WORLDS: [World; 7] = [
     World { flag: "--mounts", run: mounts::run, canaries: &mounts::CANARIES },
     World { flag: "--sharing", run: sharing::run, canaries: &sharing::CANARIES },
     World { flag: "--history", run: history::run, canaries: &history::CANARIES },
     World { flag: "--accounting", run: accounting::run, canaries: &accounting::CANARIES },
     World { flag: "--filling", run: filling::run, canaries: &filling::CANARIES },
+    World { flag: "--undo", run: undo::run, canaries: &undo::CANARIES },
     World { flag: "--rogue", run: rogue::run, canaries: &rogue::CANARIES },
 ];
 

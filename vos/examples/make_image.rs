@@ -1,5 +1,5 @@
 //! Writes images of the present media format for `tests/store/golden.rs`: for each kind of media, with and without a far tier.
-//! One more has one space and a heap of two files. Run it once per format:
+//! One more has one space and a heap of two files, and the last one a hollow extent besides. Run it once per format:
 //!
 //! ```sh
 //! PMEM_IS_PMEM_FORCE=1 cargo run -p daos-vos --example make_image -- FOLDER
@@ -15,20 +15,22 @@ use uuid::Uuid;
 
 #[path = "../tests/store/support/mod.rs"]
 mod support;
-use support::{driver::crc, far_sample, image, sample};
+use support::{driver::crc, far_sample, hollow_sample, image, sample};
 
 fn main() {
     let folder = std::env::args().nth(1).expect("a folder to write the images to");
     let folder = Path::new(&folder);
     for has_far_tier in [false, true] {
-        let (version, files) = on_wal(has_far_tier, false);
+        let (version, files) = on_wal(has_far_tier, false, false);
         write(&folder.join(format!("format-{version}.image")), &files);
         let pmem = folder.join("pmem");
         write(&folder.join(format!("format-{version}-pmem.image")), &on_pmem(&pmem, has_far_tier));
         fs::remove_file(pmem).expect("it was made");
     }
-    let (version, files) = on_wal(true, true);
-    write(&folder.join(format!("format-{version}.image")), &files);
+    for is_hollow in [false, true] {
+        let (version, files) = on_wal(true, true, is_hollow);
+        write(&folder.join(format!("format-{version}.image")), &files);
+    }
 }
 
 fn write(path: &Path, files: &[(String, Vec<u8>)]) {
@@ -38,7 +40,7 @@ fn write(path: &Path, files: &[(String, Vec<u8>)]) {
 }
 
 /// The version of the pool's format, and its files.
-fn on_wal(has_far_tier: bool, is_one_space: bool) -> (u64, Vec<(String, Vec<u8>)>) {
+fn on_wal(has_far_tier: bool, is_one_space: bool, is_hollow: bool) -> (u64, Vec<(String, Vec<u8>)>) {
     let simulation = Simulation::new(1, Config::default());
     let node = simulation.add_node(1);
     let made = simulation.block_on(&node, |env| async move {
@@ -48,6 +50,9 @@ fn on_wal(has_far_tier: bool, is_one_space: bool) -> (u64, Vec<(String, Vec<u8>)
         }
         if is_one_space {
             outgrow_first_file(&pool).await.expect("a larger heap");
+        }
+        if is_hollow {
+            hollow_sample::add(&pool).await.expect("a hollow extent");
         }
     });
     made.expect("the run ends");

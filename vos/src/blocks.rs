@@ -256,6 +256,11 @@ impl BlockRef {
         self.length == 0
     }
 
+    /// Whether the bytes have gone, so that loading fails with [`Error::Hollow`].
+    pub fn is_hollow(&self) -> bool {
+        crate::extents::hollow::is_hollow_position(self.position)
+    }
+
     /// The CRC32C of the bytes that loading it gives, if the stored checksums imply it.
     pub fn checksum(&self) -> Option<Checksum> {
         let whole: u64 = self.chunks.iter().map(|&(length, _)| u64::from(length)).sum();

@@ -4,7 +4,9 @@ mod batch;
 mod census;
 mod changed;
 mod gathering;
+mod hiding;
 mod history;
+mod hollowing;
 mod journal;
 
 use std::{
@@ -35,6 +37,8 @@ use crate::{
 pub use batch::Batch;
 pub use census::Census;
 pub(crate) use gathering::Backlog;
+pub use hiding::{Stretch, Walked};
+pub use hollowing::{HOLLOW_AS_HOLE, HOLLOWED_SNAPSHOT, Hollowed};
 pub(crate) use journal::Journal;
 
 /// Dkey and akey of a document's array; `None` for an array object.
@@ -372,6 +376,22 @@ impl<E: Env> Container<E> {
         self.view_at(epoch, |view| {
             let mut scratch = self.0.scratch.borrow_mut();
             view.keys(object, Some(dkey), epoch, anchor, limit, &mut scratch, &mut |key| visit(key))
+        })
+    }
+
+    /// Lists up to `limit` dkeys of a document, or `only` one, that were punched up to `epoch`. Each comes with the epochs of its
+    /// last 16 punches, newest first. Punches before which no state can be read any more are left out.
+    pub fn enumerate_punches(
+        &self,
+        (object, only): (ObjectId, Option<&[u8]>),
+        epoch: Epoch,
+        anchor: &mut Anchor,
+        limit: usize,
+        mut visit: impl FnMut(&[u8], &[Epoch]),
+    ) -> Result<(), Error> {
+        self.view(|view| {
+            let epochs = EpochRange { low: self.0.aggregated_to.get().next(), high: epoch };
+            view.punches((object, only), epochs, anchor, limit, &mut visit)
         })
     }
 

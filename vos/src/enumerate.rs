@@ -20,6 +20,9 @@ use crate::{
     visible::{Course, Seen, WALKED_MAX},
 };
 
+/// Punches of one dkey that a listing gives.
+const PUNCHES_MAX: usize = 16;
+
 impl View<'_> {
     /// Lists objects with something visible at `epoch`. As all listings here: up to `limit`, and fewer where much is
     /// invisible; only the anchor tells the end.
@@ -100,6 +103,56 @@ impl View<'_> {
                 visit(bytes);
             }
             Ok(course.leave(bytes, seen))
+        })?;
+        course.end(flow, anchor);
+        Ok(())
+    }
+
+    /// Lists the dkeys of a document that were punched in `epochs`, or `only` one. Each comes with the epochs of its last punches, newest first.
+    pub fn punches(
+        &self,
+        (id, only): (ObjectId, Option<&[u8]>),
+        epochs: EpochRange,
+        anchor: &mut Anchor,
+        limit: usize,
+        visit: &mut dyn FnMut(&[u8], &[Epoch]),
+    ) -> Result<(), Error> {
+        if id.object_type() != ObjectType::Document {
+            return Err(Error::WrongType("an object of this type has no dkeys"));
+        }
+        let object = keys::find_object(self.heap, self.objects, id)?;
+        let root = object.map_or(Ok(0), |object| {
+            memory::read::<ObjectRecord>(self.heap, object).map(|record| record.root)
+        })?;
+        let class = Keys { order: id.dkey_order(), seed: self.seed };
+        let mut look = |key: u64| -> Result<Seen, Error> {
+            let (punches, mut found, mut high) = (dkey_punches(self.heap, key)?, Vec::new(), epochs.high);
+            while found.len() < PUNCHES_MAX
+                && let epoch @ 1.. = punched_at(self.heap, punches, high)?
+                && epoch >= epochs.low.0
+            {
+                found.push(Epoch(epoch));
+                high = Epoch(epoch - 1);
+            }
+            if found.is_empty() {
+                return Ok(Seen::Invisible);
+            }
+            visit(key_verified(self.heap, key)?, &found);
+            Ok(Seen::Visible)
+        };
+        if let Some(dkey) = only {
+            anchor.0 = Position::End;
+            return tree::get(self.heap, class, root, &class.of(dkey))?
+                .map_or(Ok(()), |key| look(key).map(drop));
+        }
+        let Some((mut course, start)) = Course::from(anchor) else { return Ok(()) };
+        let (probe, mut walked) = (start.as_ref().map(|key| class.of(key)), 0);
+        let flow = tree::scan(self.heap, class, root, course.bound(probe.as_ref()), &mut |key| {
+            if course.is_over(limit) || walked == WALKED_MAX {
+                return Ok(ControlFlow::Break(()));
+            }
+            walked += 1;
+            Ok(course.leave(key_verified(self.heap, key)?, look(key)?))
         })?;
         course.end(flow, anchor);
         Ok(())

@@ -37,6 +37,9 @@ pub enum Error {
         /// From here on every state can be read, and every later epoch has all its changes.
         oldest: Epoch,
     },
+    /// The bytes belong to the past, and have given their blocks back. Nothing has changed, and no retry helps.
+    #[error("these bytes of the past were dropped for lack of space")]
+    Hollow,
     /// The arena or the block tier is full. Discard, punch and aggregation give space back; then a retry helps.
     #[error("no space left in the {0}")]
     NoSpace(&'static str),

@@ -42,6 +42,7 @@ mod damaged;
 mod data;
 mod end;
 pub(crate) mod gather;
+pub(crate) mod hollow;
 mod newest_first;
 #[cfg(test)]
 mod overwritten;
@@ -103,7 +104,7 @@ pub(crate) fn key_of(block: u64, epoch: u64) -> Probe<'static> {
 
 /// The extent that the tree at `root` has under this key. A record that contradicts its slot is damaged. It must not be
 /// taken for what was looked for: it might be cut or freed by mistake.
-fn get(heap: &Heap, root: u64, probe: &Probe<'_>) -> Result<Option<u64>, Error> {
+pub(crate) fn get(heap: &Heap, root: u64, probe: &Probe<'_>) -> Result<Option<u64>, Error> {
     let Some(place) = tree::get(heap, Extents, root, probe)? else { return Ok(None) };
     check_key(heap, place, probe)?;
     Ok(Some(place))

@@ -47,7 +47,7 @@ struct Chunk {
 }
 
 /// What an entry names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Entry {
     /// The version of this key.
     Single(u64),

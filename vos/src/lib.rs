@@ -60,7 +60,9 @@ mod write;
 
 pub use blocks::{BlockRef, PIECE_BYTES, StoredExtent};
 pub use bookmarks::BOOKMARKS;
-pub use container::{ArrayKeys, Batch, Census, Container};
+pub use container::{
+    ArrayKeys, Batch, Census, Container, HOLLOW_AS_HOLE, HOLLOWED_SNAPSHOT, Hollowed, Stretch, Walked,
+};
 pub use daos_umem::Pins as PinnedPages;
 pub use daos_umem::{
     CacheUsage, DiskAlarm, DroppedFrame, FOREIGN_FRAME, FrameInfo, Inspection, LogCut, LogMark,

@@ -9,6 +9,7 @@
 //! * Between two edges, aggregation has kept at most one state of each record. If there can be more, the upper edge says that a sweep is due.
 //!
 //! On media an edge is a [`Boundary`]. How often it is listed tells what lies below it: see [`Below`].
+//! The list of a container with hollow extents ends with [`WHOLE_MARK`] and the epoch from which no state shows one.
 
 use std::mem::offset_of;
 
@@ -22,6 +23,9 @@ use crate::{
     memory,
     records::{Boundary, ContainerRecord},
 };
+
+/// No aggregation ends here.
+const WHOLE_MARK: u64 = u64::MAX;
 
 /// What lies between an edge and the one before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,9 +44,13 @@ struct Edge {
     below: Below,
 }
 
-/// The edges of a container, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Past(Vec<Edge>);
+pub(crate) struct Past {
+    /// Oldest first.
+    edges: Vec<Edge>,
+    /// No state from this epoch on shows a hollow extent.
+    pub whole_from: Epoch,
+}
 
 impl Past {
     /// That of the container whose record lies at `container`.
@@ -58,6 +66,11 @@ impl Past {
             listed.push(boundary.high);
             next = boundary.next;
         }
+        let mut whole_from = Epoch::ZERO;
+        if let [.., WHOLE_MARK, epoch] = listed[..] {
+            whole_from = Epoch(epoch);
+            listed.truncate(listed.len() - 2);
+        }
         // Earlier software did not keep them in order.
         listed.sort_unstable();
         let edges = listed.chunk_by(|one, other| one == other).map(|same| {
@@ -68,14 +81,15 @@ impl Past {
             };
             Edge { at: same[0], below }
         });
-        Ok(Self(edges.collect()))
+        Ok(Self { edges: edges.collect(), whole_from })
     }
 
     /// Brings the list on media up to date.
     pub fn write(&self, editor: &mut Editor<'_, '_>) -> Result<(), Error> {
         let mut place = editor.container_field(offset_of!(ContainerRecord, boundaries));
-        let edges = self.0.iter().rev().flat_map(|edge| (0..edge.below as u32).map(|_| edge.at));
-        for high in edges {
+        let edges = self.edges.iter().rev().flat_map(|edge| (0..edge.below as u32).map(|_| edge.at));
+        let whole = (self.whole_from > Epoch::ZERO).then_some([WHOLE_MARK, self.whole_from.0]);
+        for high in edges.chain(whole.into_iter().flatten()) {
             let mut at: u64 = *editor.read(place)?;
             if at == 0 {
                 at = memory::allocate_with(editor.tx, &[Boundary { next: 0, high }.as_bytes()])?;
@@ -99,17 +113,17 @@ impl Past {
 
     /// The newest edge: from here on everything can be read and written.
     pub fn aggregated_to(&self) -> Epoch {
-        Epoch(self.0.last().map_or(0, |edge| edge.at))
+        Epoch(self.edges.last().map_or(0, |edge| edge.at))
     }
 
     /// The first edge at or after `epoch`, by its index.
     fn at_or_after(&self, epoch: u64) -> usize {
-        self.0.partition_point(|edge| edge.at < epoch)
+        self.edges.partition_point(|edge| edge.at < epoch)
     }
 
     /// Whether the state at `epoch` was aggregated away: it lies below an edge, and at none.
     fn is_gone(&self, epoch: u64) -> bool {
-        let next = self.0.get(self.at_or_after(epoch));
+        let next = self.edges.get(self.at_or_after(epoch));
         epoch > 0 && next.is_some_and(|edge| edge.at != epoch && edge.below != Below::Gap)
     }
 
@@ -124,7 +138,7 @@ impl Past {
     /// Refuses to list the changes of epochs of which some were aggregated away.
     pub fn check_changes(&self, epochs: EpochRange) -> Result<(), Error> {
         let mut before = 0;
-        for edge in &self.0 {
+        for edge in &self.edges {
             let first = epochs.low.0.max(before + 1);
             if edge.below != Below::Gap && first <= edge.at.min(epochs.high.0) {
                 return Err(Error::EpochGone { epoch: Epoch(first), oldest: self.aggregated_to() });
@@ -140,11 +154,11 @@ impl Past {
         if self.is_gone(low - 1) {
             low = match self.at_or_after(low - 1) {
                 0 => 1,
-                index => self.0[index - 1].at + 1,
+                index => self.edges[index - 1].at + 1,
             };
         }
         if self.is_gone(high) {
-            high = self.0[self.at_or_after(high)].at;
+            high = self.edges[self.at_or_after(high)].at;
         }
         EpochRange { low: Epoch(low), high: Epoch(high) }
     }
@@ -152,26 +166,26 @@ impl Past {
     /// Whether earlier aggregations may have kept two states of one record in `range`, which is [`widened`](Self::widened). No group lists
     /// these. With one edge in the range there is at most one state: it goes when a newer change of the record is aggregated.
     pub fn needs_sweep(&self, range: EpochRange) -> bool {
-        let inside = self.0.iter().filter(|edge| range.contains(Epoch(edge.at)));
+        let inside = self.edges.iter().filter(|edge| range.contains(Epoch(edge.at)));
         inside.clone().count() > 1 || inside.clone().any(|edge| edge.below == Below::Unswept)
     }
 
     /// `range` is being aggregated: states within it cannot be read any more.
     pub fn begin(&mut self, range: EpochRange) {
         let below = if self.needs_sweep(range) { Below::Unswept } else { Below::Aggregated };
-        self.0.retain(|edge| !range.contains(Epoch(edge.at)));
+        self.edges.retain(|edge| !range.contains(Epoch(edge.at)));
         let mut at = self.at_or_after(range.low.0);
         let before = range.low.0 - 1;
-        if before > 0 && at.checked_sub(1).is_none_or(|last| self.0[last].at != before) {
-            self.0.insert(at, Edge { at: before, below: Below::Gap });
+        if before > 0 && at.checked_sub(1).is_none_or(|last| self.edges[last].at != before) {
+            self.edges.insert(at, Edge { at: before, below: Below::Gap });
             at += 1;
         }
-        self.0.insert(at, Edge { at: range.high.0, below });
+        self.edges.insert(at, Edge { at: range.high.0, below });
     }
 
     /// All records have been looked at for the aggregation of `range`.
     pub fn swept(&mut self, range: EpochRange) {
-        if let Some(edge) = self.0.iter_mut().find(|edge| edge.at == range.high.0) {
+        if let Some(edge) = self.edges.iter_mut().find(|edge| edge.at == range.high.0) {
             edge.below = Below::Aggregated;
         }
     }

@@ -550,6 +550,11 @@ impl<E: Env> Pool<E> {
 
     /// Loads bytes from the block tier and verifies their checksums.
     pub async fn load(&self, place: &BlockRef) -> Result<IoBuffer, Error> {
+        if place.is_hollow() {
+            let zeros =
+                self.0.env.has_defect(crate::HOLLOW_AS_HOLE).then(|| IoBuffer::zeroed(place.len() as usize));
+            return zeros.ok_or(Error::Hollow);
+        }
         if let Some(bytes) = self.0.store.claimed_bytes(&place.bytes_of_tier()) {
             return Ok(bytes);
         }

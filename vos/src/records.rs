@@ -54,7 +54,10 @@ pub(crate) const POOL_VERSION_FAR: u64 = 3;
 /// Version 3 in which the note of a region may name its homes.
 pub(crate) const POOL_VERSION_HOMES: u64 = 4;
 /// Version 4 in which heap and block tier share one space, and grow. The offset of the [`FarRoot`] may be 0.
-pub(crate) const POOL_VERSION_NEWEST: u64 = 5;
+pub(crate) const POOL_VERSION_SHARED: u64 = 5;
+/// Version 5 in which extents may be [hollow](crate::extents::hollow). The tiers need not share their space.
+pub(crate) const POOL_VERSION_HOLLOW: u64 = 6;
+pub(crate) const POOL_VERSION_NEWEST: u64 = POOL_VERSION_HOLLOW;
 
 /// Entry point of the far tier.
 #[derive(Clone, Copy, Debug, Default, FromBytes, IntoBytes, Immutable, KnownLayout)]

@@ -152,11 +152,17 @@ pub(crate) struct Pace<'e, E: Env> {
     rate: ScrubRate,
     /// When everything so far may have been read.
     due: Time,
+    is_urgent: bool,
 }
 
 impl<'e, E: Env> Pace<'e, E> {
     pub fn new(env: &'e E, rate: ScrubRate) -> Self {
-        Self { env, rate, due: env.clock().now() }
+        Self { env, rate, due: env.clock().now(), is_urgent: false }
+    }
+
+    /// One that never rests, and lets others run only when its time is up.
+    pub fn urgent(env: &'e E) -> Self {
+        Self { is_urgent: true, ..Self::new(env, ScrubRate { bytes_per_second: u64::MAX }) }
     }
 
     pub fn now(&self) -> Time {
@@ -173,7 +179,9 @@ impl<'e, E: Env> Pace<'e, E> {
         let nanoseconds = u128::from(bytes) * 1_000_000_000 / u128::from(self.rate.bytes_per_second.max(1));
         let cost = Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX));
         self.due = self.due.max(began) + cost;
-        self.env.scheduler().yield_now().await;
+        if !self.is_urgent || self.env.scheduler().should_yield() {
+            self.env.scheduler().yield_now().await;
+        }
         if self.due > self.env.clock().now() + BURST {
             self.settle().await;
         }
@@ -490,6 +498,8 @@ impl<E: Env> Pool<E> {
                 }
                 match extents::locate(heap, place, extent.start..extent.end)? {
                     ExtentSource::Punched | ExtentSource::Inline(_) => {}
+                    ExtentSource::Stored { position, .. }
+                        if extents::hollow::is_hollow_position(position) => {}
                     ExtentSource::Stored { position, covering, checksums: (chunk, checksums), .. } => {
                         let mut start = covering.0;
                         let chunks = checksums.iter().map(|&checksum| {

@@ -19,7 +19,7 @@ use crate::{
     error::{MEMORY_TIER, from_heap, from_media, from_store},
     far::regions,
     memory,
-    records::{POOL_VERSION_FAR, POOL_VERSION_NEWEST, PoolRoot},
+    records::{POOL_VERSION_FAR, POOL_VERSION_SHARED, PoolRoot},
 };
 
 /// The most bytes that a pool can have on one target.
@@ -53,6 +53,19 @@ fn overdraft_of(size: u64) -> u64 {
 /// Bytes of the device that the heap's chunks take, with their tables.
 fn heap_bytes(heap: &Heap) -> u64 {
     heap.taken_bytes() + heap.taken_bytes() / TABLES_PART
+}
+
+/// Gives a pool at least this version of the format, which is one with room for a far tier.
+pub(crate) fn raise_version(tx: &mut Transaction<'_>, version: u64) -> Result<(), Error> {
+    let root = tx.heap().root::<PoolRoot>().raw();
+    let found = memory::read::<PoolRoot>(tx.heap(), root)?.version;
+    if found < POOL_VERSION_FAR {
+        memory::write(tx, root + regions::FAR_ROOT, &0u64)?;
+    }
+    if found < version {
+        memory::write(tx, root + offset_of!(PoolRoot, version) as u64, &version)?;
+    }
+    Ok(())
 }
 
 impl<E: Env> Pool<E> {
@@ -226,10 +239,7 @@ impl<E: Env> Pool<E> {
             if bytes < present {
                 return Err(Error::Invalid("a pool cannot shrink"));
             }
-            if root.version < POOL_VERSION_FAR {
-                memory::write(tx, self.0.root + regions::FAR_ROOT, &0u64)?;
-            }
-            memory::write(tx, self.0.root + offset_of!(PoolRoot, version) as u64, &POOL_VERSION_NEWEST)?;
+            raise_version(tx, POOL_VERSION_SHARED)?;
             tx.set_shared_bytes(bytes).map_err(from_heap)
         };
         if self.0.store.is_on_pmem() {

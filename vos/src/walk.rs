@@ -58,6 +58,8 @@ pub enum Where {
     Shared,
     /// At this position of the block tier.
     BlockTier(u64),
+    /// Nowhere: the extent has given its blocks back.
+    Hollow,
 }
 
 /// A version of a single value.
@@ -208,6 +210,8 @@ impl Walk<'_, '_> {
                 Where::Punched
             } else if extent.flags & VIEW != 0 {
                 Where::Shared
+            } else if extents::hollow::is_hollow(self.heap, place)? {
+                Where::Hollow
             } else if extent.flags & STORED != 0 {
                 Where::BlockTier(extents::stored_position(self.heap, place)?)
             } else {

@@ -1,6 +1,7 @@
 //! The errors that programs get.
 
-use daos::{DaosError, FsError};
+use daos::{DaosError, FsError, fs::history::is_gone};
+use daos_xstream::rpc::Status;
 use rustix::io::Errno;
 
 use crate::{fuse::Malformed, log::warn};
@@ -59,13 +60,17 @@ impl Refused {
 
 impl From<FsError> for Refused {
     fn from(error: FsError) -> Self {
-        Self::logged(error.errno(), &error)
+        if is_gone(&error) { ESTALE } else { Self::logged(error.errno(), &error) }
     }
 }
 
 impl From<DaosError> for Refused {
     fn from(error: DaosError) -> Self {
-        Self::logged(error.status(), &error)
+        match error {
+            DaosError::Fs(error) => error.into(),
+            _ if error.status() == Status::EPOCH_GONE.0 => ESTALE,
+            _ => Self::logged(error.status(), &error),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Moments in the life of a container, as people name them: a snapshot, an epoch, or a time.
 
-use daos::{Container, Epoch, EpochState};
+use daos::{Container, DaosError, Epoch, EpochState, History, history::CutCause};
 use daos_xstream::rpc::Status;
 use jiff::{Span, Timestamp, ZonedDateTime, civil::DateTime};
 
@@ -65,11 +65,92 @@ pub async fn epoch_at(container: &Container, text: &str) -> Result<Epoch, Failur
         return Ok(epoch);
     }
     let message = format!(
-        "what was there before {} is not kept any more, or the container is younger; to keep more from now on: \
-         daos container set-prop POOL CONT --properties history:7d",
-        utc(container.timeline().await?.time_ms(oldest).div_ceil(1000))
+        "what was there before {} is not kept any more, or the container is younger; {}",
+        utc(container.timeline().await?.time_ms(oldest).div_ceil(1000)),
+        cause_of_reach(container, oldest).await?
     );
     Err(Failure::new(Status::EPOCH_GONE.0, message))
+}
+
+/// An epoch, with its time if it is one and the system tells it.
+pub async fn shown(container: &Container, epoch: Epoch) -> String {
+    match container.timeline().await {
+        Ok(timeline) if container.handle().is_timed() => {
+            format!("epoch {epoch} ({})", utc(timeline.time_ms(epoch) / 1000))
+        }
+        _ => format!("epoch {epoch}"),
+    }
+}
+
+/// Which moments a container still has, and why no more.
+pub async fn reach(container: &Container) -> Result<String, Failure> {
+    let handle = container.handle();
+    let space = handle.query_with_space().await.map_err(DaosError::from)?.space.unwrap_or_default();
+    let oldest = space.oldest.max(container.epochs().await?.container_lre);
+    let mut text = format!("history reaches back to {}", shown(container, oldest).await);
+    let whole_from = handle.reach().await.map_err(DaosError::from)?.whole_from;
+    if whole_from > oldest {
+        text += &format!(", with files of over 1 MiB to {}", shown(container, whole_from).await);
+    }
+    if let Some(first) = container.snapshots().await?.first().filter(|first| **first < oldest) {
+        text += &format!(", and snapshots to {}", shown(container, *first).await);
+    }
+    Ok(format!("{text}; {}", cause_of_reach(container, oldest.max(whole_from)).await?))
+}
+
+/// Why the whole moments of a container begin at `oldest`, and what to do.
+async fn cause_of_reach(container: &Container, oldest: Epoch) -> Result<String, DaosError> {
+    /// The engines drop what has expired a little later.
+    const SLACK_MS: u64 = 2000;
+    let (reply, cause) = (container.handle().query().await?, container.handle().reach().await?.cause);
+    let (history, reach_ms) = (reply.properties.history, present(&reply.epochs).0.saturating_sub(oldest.0));
+    let is_short = container.handle().is_timed()
+        && history.kept().is_none_or(|kept| u128::from(reach_ms + SLACK_MS) < kept.as_millis());
+    Ok(match cause {
+        Some(CutCause::Quota) => {
+            "it was cut early, because a quota was reached: remove something, or raise the quota".to_owned()
+        }
+        Some(_) => {
+            "it was cut early, because the pool was nearly full: remove something, or ask for a larger pool"
+                .to_owned()
+        }
+        None if is_short => format!(
+            "history:{history} was set later, or the pool or a quota was short of space: dmg system events lists such cuts"
+        ),
+        None => {
+            let longer = [7, 30, 365]
+                .into_iter()
+                .find(|days| history.kept().is_some_and(|kept| kept.as_secs() < days * 86_400));
+            let longer = longer.map_or(History::All.to_string(), |days| format!("{days}d"));
+            format!(
+                "the container has history:{history}. To keep more from now on: daos container set-prop POOL CONT --properties history:{longer}"
+            )
+        }
+    })
+}
+
+/// The epoch of the snapshot that has this name or epoch, and what `.snapshots` calls it.
+pub async fn snapshot_named(container: &Container, text: &str) -> Result<(Epoch, String), Failure> {
+    let snapshots = container.snapshot_list().await?;
+    let named =
+        snapshots.iter().find(|snapshot| snapshot.name.as_ref().is_some_and(|name| name.as_str() == text));
+    let found = named.or_else(|| snapshots.iter().find(|snapshot| text.parse() == Ok(snapshot.epoch.0)));
+    let message = || format!("there is no snapshot {text:?}; daos container list-snaps shows all");
+    let found = found.ok_or_else(|| Failure::new(Status::NOT_FOUND.0, message()))?;
+    Ok((found.epoch, found.name.as_ref().map_or_else(|| found.epoch.to_string(), ToString::to_string)))
+}
+
+/// A time as people write it here, in a form that means the same to another process. Anything else stays as it is.
+pub fn with_zone(text: &str) -> String {
+    let now = ZonedDateTime::now();
+    let time = time_of(text, &now).filter(|time| *time as i64 != now.timestamp().as_millisecond());
+    time.and_then(|time| Timestamp::from_millisecond(time as i64).ok())
+        .map_or_else(|| text.to_owned(), |time| time.to_string())
+}
+
+/// The time of a text that has date, time and zone, in milliseconds since 1970.
+pub fn fixed_time(text: &str) -> Option<u64> {
+    u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok()
 }
 
 /// The epoch of a container at a time, kept or not.

@@ -84,6 +84,12 @@ impl From<DaosError> for Failure {
     }
 }
 
+impl From<FsError> for Failure {
+    fn from(error: FsError) -> Self {
+        DaosError::from(error).into()
+    }
+}
+
 impl From<CopyError> for Failure {
     fn from(error: CopyError) -> Self {
         match &error {

@@ -12,6 +12,8 @@ use crate::{ClientEnv, Container, DaosError};
 const VALUE_BYTES_MAX: u32 = 1024;
 /// A reader takes no snapshot, so where history is short the present epoch may be gone before it is read.
 const VERSIONS_ATTEMPTS: u32 = 4;
+/// Versions among which the content before a rewrite is looked for.
+const STAGES_MAX: usize = 1024;
 
 /// A listing of the records that differ between two epochs. Its memory is bounded, however many they are.
 pub struct ObjectChanges<E: Env = ClientEnv>(ChangeList<E>);
@@ -59,11 +61,48 @@ impl<E: Env> Container<E> {
 
     /// The versions of a path that history and snapshots still have, newest first.
     pub async fn versions(&self, path: impl AsRef<[u8]>) -> Result<Vec<FileVersion>, DaosError> {
+        self.newest_versions(path.as_ref(), usize::MAX, false).await
+    }
+
+    /// The version to which a restore without a moment takes a file: the newest one with content that the file has lost.
+    /// `is_for_mount` is that of [`newest_versions`](Self::newest_versions).
+    pub async fn previous_version(
+        &self,
+        path: &[u8],
+        is_for_mount: bool,
+    ) -> Result<Option<FileVersion>, DaosError> {
+        let mut count_max = 4;
+        loop {
+            let versions = self.newest_versions(path, count_max, is_for_mount).await?;
+            let Some(newest) = versions.first() else { return Ok(None) };
+            let (version, is_final) =
+                self.mount_at(newest.epoch).await?.lost_version(path, &versions).await?;
+            if is_final || versions.len() < count_max || count_max >= STAGES_MAX {
+                return Ok(version);
+            }
+            count_max *= 16;
+        }
+    }
+
+    /// The first `count_max` [versions](Self::versions). For a mount's user the path leads through no symbolic link, and other
+    /// mounts are not made to store what they have gathered.
+    pub async fn newest_versions(
+        &self,
+        path: &[u8],
+        count_max: usize,
+        is_for_mount: bool,
+    ) -> Result<Vec<FileVersion>, DaosError> {
         let mut attempts = 1..VERSIONS_ATTEMPTS;
         loop {
-            let (newest, snapshots) = (self.settle(None).await?, self.snapshots().await?);
-            let list =
-                async { Ok(self.mount_at(newest).await?.versions(path.as_ref(), newest, &snapshots).await?) };
+            let (newest, snapshots) =
+                (self.handle().settle(Epoch::MAX, !is_for_mount).await?, self.snapshots().await?);
+            let list = async {
+                Ok(self
+                    .mount_at(newest)
+                    .await?
+                    .newest_versions((path, !is_for_mount), (newest, &snapshots), count_max)
+                    .await?)
+            };
             match list.await {
                 Err(DaosError::Fs(error)) if is_gone(&error) && attempts.next().is_some() => {}
                 listed => return listed,

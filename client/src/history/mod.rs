@@ -10,12 +10,13 @@
 //! ```
 //!
 //! [`StreamWriter`] and [`StreamReader`] make bytes of the frames, and frames of the bytes. [`crate::copy::Restore`] brings single
-//! files and folders back.
+//! files and folders back. [`Removals`] finds what was removed, and [`crate::copy::Undelete`] makes it again.
 
 mod changes;
 mod lineage;
 mod mirror;
 mod receiving;
+mod removals;
 mod rewinding;
 mod rollback;
 mod sending;
@@ -24,8 +25,13 @@ use daos_dsm::client::DsmError;
 use daos_xstream::{Env, rpc::Status};
 
 pub use changes::ObjectChanges;
-pub use daos_dsm::rpc::history::CopyState;
-pub use daos_dsp::history::{ChangeKind, FileVersion, Hints, PathChange, PathChanges};
+pub use daos_dsm::rpc::{
+    cuts::{CutCause, HistoryReach},
+    history::CopyState,
+};
+pub use daos_dsp::history::{
+    ChangeKind, FileVersion, Hints, PathChange, PathChanges, Removal, RemovalsCursor,
+};
 pub use daos_dsr::{
     client::{Action, Patch},
     stream::{Frame, Header, StreamError, StreamReader, StreamWriter},
@@ -33,6 +39,7 @@ pub use daos_dsr::{
 pub use daos_types::{Content, Difference};
 pub use mirror::MirrorOptions;
 pub use receiving::Received;
+pub use removals::{Loss, Missing, RemovalSource, Removals, Removed};
 pub use rollback::RolledBack;
 pub use sending::Sending;
 

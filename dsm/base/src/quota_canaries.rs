@@ -12,3 +12,5 @@ pub const FORGOTTEN_CREDIT: Defect = Defect::Named("forgotten-credit");
 pub const FORGOTTEN_MARGIN: Defect = Defect::Named("forgotten-margin");
 /// An engine stops although mounts have not stored what they have gathered.
 pub const UNRECALLED_STOP: Defect = Defect::Named("unrecalled-stop");
+/// A vpool that is short of space cuts the history of all its containers alike.
+pub const ONE_BOUND: Defect = Defect::Named("one-bound");

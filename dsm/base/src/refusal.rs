@@ -70,7 +70,7 @@ pub fn vos_status(error: &VosError) -> Status {
         VosError::Exists(_) => Status::EXISTS,
         VosError::WrongType(_) | VosError::Invalid(_) => Status::INVALID,
         VosError::EpochConflict { .. } => Status::EPOCH_CONFLICT,
-        VosError::EpochGone { .. } => Status::EPOCH_GONE,
+        VosError::EpochGone { .. } | VosError::Hollow => Status::EPOCH_GONE,
         VosError::NoSpace(_) => Status::NO_SPACE,
         VosError::TooLarge => Status::TOO_LARGE,
         VosError::LogFull => Status::BUSY,

@@ -315,6 +315,11 @@ impl<E: Env> ContainerHandle<E> {
         self.call(container::RECOUNT, &()).await
     }
 
+    /// What history has gone for lack of space. It asks all targets. Needs permission `t`.
+    pub async fn reach(&self) -> Result<crate::rpc::cuts::HistoryReach, DsmError> {
+        self.call(container::REACH, &()).await
+    }
+
     async fn ask(&self, query: ContainerQuery) -> Result<ContainerQueryReply, DsmError> {
         let reply: ContainerQueryReply = self.call(container::QUERY, &query).await?;
         self.0.held.set(reply.epochs.lhe);

@@ -19,6 +19,7 @@ use crate::{
             ContainerSetOwner, Label, ManagementQuery, Name, PoolCreate, PoolDestroy, PoolEntry, PoolEvict,
             PoolExtend, PoolList, PoolListRequest, PoolLookup, PoolSummary, SetOwner, StorageReply,
         },
+        machines::{Machine, Machines},
         management,
         marks::AcceptLoss,
         members::{
@@ -369,6 +370,12 @@ impl<E: Env> Service<E> {
     pub async fn members_remove(&self, rank: u32) -> Result<(), DsmError> {
         let request = MembersReplace { identity: self.identity(), rank };
         self.change(module::MANAGEMENT, management::MEMBERS_REMOVE, &request).await
+    }
+
+    /// Where engines run, or ran last.
+    pub async fn machines(&self) -> Result<Machines, DsmError> {
+        let after = |known: &[Machine]| known.last().map(|machine| u64::from(machine.rank));
+        self.pages(management::MACHINES, after).await.map(Machines::from_iter)
     }
 
     /// The removed ranks, in order.

@@ -15,12 +15,14 @@ pub mod clocks;
 pub mod contacts;
 pub mod control;
 pub mod credits;
+pub mod cuts;
 pub mod engine;
 pub mod handles;
 pub mod history;
 pub mod hosting;
 mod kind;
 pub mod long;
+pub mod machines;
 pub mod marks;
 pub mod members;
 pub mod node;
@@ -145,6 +147,8 @@ pub mod management {
     pub const MEMBERS_REPLACE: u8 = 67;
     /// Refused unless the system works at the feature level in the body, a `u32`. The reply is empty.
     pub const CHECK_FEATURE_LEVEL: u8 = 68;
+    /// The [machines](super::machines::Machine) of engines, in pages as those of [`NOTICES`].
+    pub const MACHINES: u8 = 69;
 }
 
 /// Procedures of [`module::POOL`].
@@ -265,6 +269,8 @@ pub mod container {
     pub const ORIGIN: u8 = 46;
     /// Open a handle on [`OpenTerms`](super::handles::OpenTerms). Its levels and its [`Standing`](super::handles::Standing) follow the reply.
     pub const OPEN: u8 = 47;
+    /// Tells what history was cut, and why: [`HistoryReach`](super::cuts::HistoryReach).
+    pub const REACH: u8 = 48;
 }
 
 /// Procedures of [`module::OBJECT`].

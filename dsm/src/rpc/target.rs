@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::{
     allowances::{Cost, QuotaKind, Weight},
     control::ContainerKind,
+    cuts::Rung,
     hosting::{HostOrder, VpoolName},
     marks::Mark,
     node::{NodeReply, NodeRequest},
@@ -399,6 +400,24 @@ pub enum Order {
         /// The array.
         array: ObjectId,
     },
+    /// Free the data of dead files of some containers, the oldest first. The answer is [`Answer::Hollowed`].
+    Hollow {
+        /// The pool.
+        pool: Uuid,
+        /// The containers.
+        containers: Vec<Uuid>,
+        /// Which files.
+        rung: Rung,
+        /// So many bytes are enough.
+        bytes: u64,
+    },
+    /// Tell from which epoch on no data of a container was freed like that. The answer is [`Answer::Epoch`].
+    WholeFrom {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+    },
 }
 
 /// The place of a close among those of one pool under one leader.
@@ -498,6 +517,8 @@ pub enum Answer {
     TooMany,
     /// On how many shards an array lies. `None`: that is not known any more.
     Width(Option<u32>),
+    /// Whether any data was freed. If so, there may be more.
+    Hollowed(bool),
 }
 
 /// What a target is told about a container handle.

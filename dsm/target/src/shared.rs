@@ -162,8 +162,17 @@ impl<E: Env> Shared<E> {
     /// See [`Host::notify`](super::Host::notify).
     pub fn notify(self: &Rc<Self>, kind: &str, text: String) {
         tracing::warn!(kind, "{text}");
-        let (env, shared, notice) =
-            (self.env.clone(), self.clone(), Question::Notice { kind: kind.to_owned(), text });
+        self.report(Question::Notice { kind: kind.to_owned(), text });
+    }
+
+    /// Whether the system works at a feature level. A lone engine is all of its system.
+    pub fn has_feature_level(&self, level: u32) -> bool {
+        self.links.borrow().is_none() || self.feature_level.get() >= level
+    }
+
+    /// Tells the services something in the background, until they have heard it.
+    pub fn report(self: &Rc<Self>, notice: Question) {
+        let (env, shared) = (self.env.clone(), self.clone());
         self.env.scheduler().spawn(Class::Service, "notice", async move {
             let may_pass =
                 |refusal: Refusal| refusal.status.retry_helps() || refusal.status == Status::NOT_LEADER;

@@ -21,7 +21,7 @@ use super::{Named, Spot};
 use crate::{
     Fs, FsError, Inode,
     format::{
-        folder::{OWN_DKEY, UP},
+        folder::{ALIVE, OWN_DKEY, UP},
         inode::akeys_without_data,
         layout,
     },
@@ -74,12 +74,22 @@ impl<E: Env> Locator<E> {
     }
 
     /// The inode that the entry of a name in a folder leads to.
-    async fn inode_at(&self, spot: &Spot) -> Result<Option<Inode>, FsError> {
+    pub async fn inode_at(&self, spot: &Spot) -> Result<Option<Inode>, FsError> {
         let shared = &self.fs.0;
         Ok(shared
             .read(&shared.place_at(spot)?, self.epoch(), akeys_without_data())
             .await?
             .map(|read| read.inode))
+    }
+
+    /// Whether it is sure, without a search, that a folder is not there.
+    pub async fn lacks_folder(&self, folder: ObjectId) -> Result<bool, FsError> {
+        let targets = &self.fs.0.targets;
+        if !targets.handle().is_timed() || folder == self.fs.root().object() {
+            return Ok(false);
+        }
+        let alive = Document::open(targets, folder)?.fetch(self.epoch(), OWN_DKEY, &[ALIVE]).await?;
+        Ok(alive.into_iter().find_map(Fetched::value).is_none())
     }
 
     /// The paths of documents, without a slash at the end. Those that no path leads to are left out.
@@ -145,7 +155,7 @@ impl<E: Env> Locator<E> {
     }
 
     /// The entry of a folder. For a part of a folder it is that folder, and no name.
-    async fn hinted_entry(&self, document: ObjectId) -> Result<Option<Spot>, FsError> {
+    pub async fn hinted_entry(&self, document: ObjectId) -> Result<Option<Spot>, FsError> {
         let said = Document::open(&self.fs.0.targets, document)?.fetch(self.epoch(), OWN_DKEY, &[UP]).await?;
         let said = said.into_iter().find_map(Fetched::value).and_then(|bytes| {
             let (above, name) = bytes.split_at_checked(24)?;

@@ -1,10 +1,11 @@
-//! The past of a file system: what has changed as paths, the versions of one path, and taking over a state of another time or pool.
+//! The past of a file system: what has changed as paths, the versions of one path, removals, and taking over a state of another time or pool.
 
 mod adoption;
 mod bucket;
 mod entries;
 mod locating;
 mod paths;
+mod removals;
 mod versions;
 
 use daos_dsr::client::Container;
@@ -16,6 +17,7 @@ pub use bucket::BucketFolder;
 pub use entries::{Entries, Named};
 pub use locating::Hints;
 pub use paths::{ChangeKind, PathChange, PathChanges};
+pub use removals::{Removal, RemovalsCursor, UNLISTED_REMOVAL};
 pub use versions::{FileVersion, is_gone};
 
 use crate::{

@@ -116,7 +116,11 @@ impl<E: Env> Fs<Container<E>> {
     /// The path of a folder, without symbolic links and without a slash at the end; `None` if it has none.
     #[boxed]
     pub async fn path_of_folder(&self, folder: ObjectId, hints: &Hints) -> Result<Option<Vec<u8>>, FsError> {
-        Ok(Locator::new(self.clone(), hints).paths_of([folder].into()).await?.remove(&folder))
+        let locator = Locator::new(self.clone(), hints);
+        if locator.lacks_folder(folder).await? {
+            return Ok(None);
+        }
+        Ok(locator.paths_of([folder].into()).await?.remove(&folder))
     }
 }
 

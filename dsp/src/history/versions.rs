@@ -34,18 +34,28 @@ impl<E: Env> Fs<Container<E>> {
     /// those of the container, oldest first.
     ///
     /// While a file is being written it has versions only in snapshots, and in `newest`.
-    #[boxed]
     pub async fn versions(
         &self,
         path: &[u8],
         newest: Epoch,
         snapshots: &[Epoch],
     ) -> Result<Vec<FileVersion>, FsError> {
-        check_path(path)?;
+        self.newest_versions((path, true), (newest, snapshots), usize::MAX).await
+    }
+
+    /// The same, but `count_max` at most. The path comes with whether it may lead through symbolic links and `..`.
+    #[boxed]
+    pub async fn newest_versions(
+        &self,
+        path: (&[u8], bool),
+        (newest, snapshots): (Epoch, &[Epoch]),
+        count_max: usize,
+    ) -> Result<Vec<FileVersion>, FsError> {
+        check_path(path.0)?;
         let snapshot_before =
             |epoch: Epoch| snapshots.iter().rev().find(|snapshot| **snapshot < epoch).copied();
         let (mut versions, mut next) = (Vec::<FileVersion>::new(), Some(newest));
-        while let Some(epoch) = next.filter(|epoch| *epoch > Epoch::ZERO) {
+        while let Some(epoch) = next.filter(|epoch| *epoch > Epoch::ZERO && versions.len() <= count_max) {
             let (inode, since) = match state_of(self, path, epoch).await {
                 Err(error) if is_gone(&error) && epoch != newest => {
                     next = snapshot_before(epoch);
@@ -73,7 +83,61 @@ impl<E: Env> Fs<Container<E>> {
             }
         }
         versions.pop_if(|oldest| oldest.inode.is_none());
+        versions.truncate(count_max);
         Ok(versions)
+    }
+
+    /// The newest of a file's `versions` with content that the first one has lost. It passes over the stages of a rewrite: an empty
+    /// file, and a first block with which the present content begins. Without such a version it is the previous one.
+    /// Of a path that has gone it is the last state.
+    ///
+    /// The flag tells that older versions would not change the choice.
+    #[boxed]
+    pub async fn lost_version(
+        &self,
+        path: &[u8],
+        versions: &[FileVersion],
+    ) -> Result<(Option<FileVersion>, bool), FsError> {
+        let (epoch, present, older) = match versions {
+            [FileVersion { epoch, inode: Some(present) }, older @ ..] => (epoch, present, older),
+            [gone, last, ..] => {
+                // One version of a folder has many states.
+                let before = Epoch(gone.epoch.0 - 1);
+                let epoch =
+                    if shows(self, (path, false), before, &last.inode).await? { before } else { last.epoch };
+                return Ok((Some(FileVersion { epoch, ..last.clone() }), true));
+            }
+            _ => return Ok((None, true)),
+        };
+        let mut files = older.iter().filter_map(|version| Some((version, version.inode.as_ref()?)));
+        let (folder, name) =
+            path.split_at(path.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1));
+        let first_block = async |epoch: Epoch, inode: &Inode| {
+            let (_, mut first, _) =
+                self.at(epoch).await?.open_directory(folder).await?.open_and_read(name).await?;
+            first.resize(inode.size.min(self.0.first_block()) as usize, 0);
+            Ok::<_, FsError>(first)
+        };
+        let is_file = |inode: &Inode| inode.file_type == FileType::File;
+        let begins = if is_file(present) { first_block(*epoch, present).await? } else { Vec::new() };
+        for (version, inode) in files.clone().filter(|(_, inode)| inode.file_type != FileType::Directory) {
+            let content = |inode: &Inode| (inode.object, inode.size, inode.modification_time());
+            let is_stage = inode.size == 0
+                || content(inode) == content(present)
+                || is_file(inode)
+                    && inode.object == present.object
+                    && inode.size <= begins.len() as u64
+                    && begins.starts_with(&first_block(version.epoch, inode).await?);
+            if !is_stage {
+                return Ok((Some(version.clone()), true));
+            }
+        }
+        Ok((
+            files
+                .find(|(_, inode)| inode.file_type != FileType::Directory)
+                .map(|(version, _)| version.clone()),
+            false,
+        ))
     }
 }
 
@@ -102,7 +166,7 @@ async fn last_change<E: Env>(
 
 async fn shows<E: Env>(
     fs: &Fs<Container<E>>,
-    path: &[u8],
+    path: (&[u8], bool),
     epoch: Epoch,
     inode: &Option<Inode>,
 ) -> Result<bool, FsError> {
@@ -116,7 +180,7 @@ async fn shows<E: Env>(
 /// What a path is at an epoch, and the last epoch in which one of the entries on its way has changed.
 async fn state_of<E: Env>(
     fs: &Fs<Container<E>>,
-    path: &[u8],
+    (path, follows): (&[u8], bool),
     epoch: Epoch,
 ) -> Result<(Option<Inode>, Epoch), FsError> {
     let (fs, mut since) = (fs.at(epoch).await?, Epoch::ZERO);
@@ -125,14 +189,15 @@ async fn state_of<E: Env>(
     while let Some(name) = names.next() {
         way.extend([b"/", name].concat());
         let is_last = names.peek().is_none();
-        if name != b".." || is_last {
+        if name != b".." || is_last || !follows {
             check_name(name)?;
             let akeys = if is_last { &ALL[..] } else { &[akey::OBJECT] };
             since = since.max(last_change(&folder, name, &[akeys, &[akey::ATTRIBUTES]].concat()).await?);
         }
         let found = match is_last {
             true => folder.stat(name).await.map(Some),
-            false => fs.open_directory(&way).await.map(|inner| folder = inner).map(|()| None),
+            false if follows => fs.open_directory(&way).await.map(|inner| folder = inner).map(|()| None),
+            false => folder.open_directory(name).await.map(|inner| folder = inner).map(|()| None),
         };
         match found {
             Err(FsError::NotFound(_) | FsError::NotADirectory(_) | FsError::Loop(_)) => {

@@ -130,6 +130,16 @@ struct Inner<E: Env> {
 impl<E: Env> Mount<E> {
     /// A mount of this file system. Nothing else may change the file system through the same container handle from now on.
     pub fn new(fs: Fs<Container<E>>, options: MountOptions) -> Self {
+        Self::with_read_ahead(fs, options, Budget::new(READ_AHEAD_BYTES_MAX))
+    }
+
+    /// A mount of a state of the past, with the options of this one. They share the memory for reading ahead.
+    pub fn of_past(&self, fs: Fs<Container<E>>) -> Self {
+        let options = MountOptions { write_back: false, ..self.0.options.clone() };
+        Self::with_read_ahead(fs, options, self.0.read_ahead.clone())
+    }
+
+    fn with_read_ahead(fs: Fs<Container<E>>, options: MountOptions, read_ahead: Rc<Budget>) -> Self {
         let (shared, io) = (fs.0.clone(), fs.0.targets.handle().objects());
         shared.spreads_folders.set(false);
         shared.protection.is_off.set(true);
@@ -152,7 +162,7 @@ impl<E: Env> Mount<E> {
             is_tended: Cell::new(false),
             stores: Semaphore::new(STORES_AT_ONCE),
             unreported: RefCell::default(),
-            read_ahead: Budget::new(READ_AHEAD_BYTES_MAX),
+            read_ahead,
         });
         let weak = Rc::downgrade(&inner);
         inner.leases.settle_with(Box::new(move |lease| {

@@ -217,7 +217,7 @@ impl<T: Store> Attempt<'_, T> {
     fn take_source(&mut self, entry: &Read<T>) -> Result<(), FsError> {
         self.require_unchanged(entry)?;
         self.touch(entry.name_at(), NameChange::default())?;
-        self.transaction.remove(entry.name_at(), entry.same_name(&ALL))
+        self.transaction.take_name(entry)
     }
 
     /// Frees the target of an edit unless it is kept, and returns its place.

@@ -64,7 +64,7 @@ impl<T: Store> Shared<T> {
         records.extend(
             [akey::DATA, akey::XATTRS].iter().filter_map(|akey| Some((*akey, entry.stored.get(akey)?))),
         );
-        transaction.remove(&entry.at, entry.stored.same(&ALL))?;
+        transaction.take(&entry.at, &entry.stored, entry.stored.same(&ALL))?;
         transaction.at(
             to,
             vec![self.form().absent()],

@@ -211,10 +211,10 @@ async fn rename<T: Store>(
         let arrival = NameChange { is_new: target.is_none(), leaves: displaced, comes: moving };
         shared.touch(&mut transaction, &new, Touch::at(now), arrival)?;
     }
-    transaction.remove(old, source.same_name(&ALL))?;
+    transaction.take_name(&source)?;
     match (&target, swapped) {
         (_, Some(target)) => {
-            transaction.remove(&new, target.same_name(&ALL))?;
+            transaction.take_name(target)?;
             shared.arrive(&mut transaction, target, (old, Vec::new()), (now, in_use))?;
         }
         (Some(target), None) => shared.remove_name(&mut transaction, target, in_use).await?,

@@ -3,7 +3,13 @@
 use bumpalo::Bump;
 use daos_dsr::client::{Change, Condition, DsrError, Punch, Record, Step, TargetObjects};
 
-use crate::{FsError, directory::Place, timed::reserve::NOTHING};
+use crate::{
+    FsError,
+    directory::{Place, entry::Read},
+    format::{inode::ALL, stored::Stored},
+    fs::Store,
+    timed::reserve::NOTHING,
+};
 
 /// Steps whose bytes lie in an arena.
 pub(crate) struct Transaction<'a> {
@@ -37,6 +43,24 @@ impl<'a> Transaction<'a> {
     ) -> Result<(), FsError> {
         self.add(&place.document.step(&place.dkey, conditions, change)?);
         Ok(())
+    }
+
+    /// Adds the step that takes an entry from its place, to be put elsewhere. It has these records, as its conditions say.
+    /// Only a removal punches the dkey, so [`Fs::removals`](crate::Fs::removals) tells both apart.
+    pub(crate) fn take<T: TargetObjects>(
+        &mut self,
+        place: &Place<T>,
+        stored: &Stored,
+        conditions: Vec<Condition<'_>>,
+    ) -> Result<(), FsError> {
+        let akeys = Vec::from_iter(stored.records().into_iter().map(|(akey, _)| akey));
+        self.at(place, conditions, Change::Remove(Punch::Akeys(&place.dkey, &akeys)))
+    }
+
+    /// The same for the name of an inode that was read with all its akeys.
+    pub(crate) fn take_name<T: Store>(&mut self, entry: &Read<T>) -> Result<(), FsError> {
+        let stored = entry.pointer.as_ref().map_or(&entry.stored, |(_, pointer)| pointer);
+        self.take(entry.name_at(), stored, entry.same_name(&ALL))
     }
 
     /// Adds the step that removes an entry.

@@ -201,6 +201,38 @@ impl<E: Env> Container<E> {
         })
     }
 
+    /// The last punches of about `dkeys_max` dkeys on one shard of a document, and where to go on. With a `dkey`, only those of that,
+    /// wherever it lies. A page may be empty.
+    #[boxed]
+    pub async fn punches(
+        &self,
+        object: ObjectId,
+        (shard, anchor): (u32, &[u8]),
+        dkey: Option<&[u8]>,
+        dkeys_max: u32,
+    ) -> Result<(Vec<(Vec<u8>, Epoch)>, Option<Vec<u8>>), DsrError> {
+        use daos_dsm::rpc::object::{EnumerateKind, Enumerated};
+        let document = Object::open(self, object, ObjectType::Document)?;
+        if shard >= document.striping().shards() {
+            return Err(DsrError::BadAnchor);
+        }
+        let ask = async || {
+            let at = dkey.map_or_else(|| document.shard(shard), |dkey| document.shard_of_key(dkey))?;
+            let (mut punches, keys) = (Vec::new(), (dkey.unwrap_or_default(), &b""[..]));
+            let visit = |entry: Enumerated<'_>| {
+                if let Enumerated::Punch(dkey, epoch) = entry {
+                    punches.push((dkey.to_vec(), epoch));
+                }
+            };
+            let next = self
+                .io()
+                .enumerate(at, Epoch::MAX, EnumerateKind::Punches, keys, anchor, dkeys_max, visit)
+                .await?;
+            Ok((punches, next))
+        };
+        document.repeat(ask).await
+    }
+
     /// The newest epoch up to `epoch` in which one of these akeys of a document was set or removed; 0 if none is known.
     #[boxed]
     pub async fn last_change(

@@ -47,7 +47,8 @@ pub(super) fn run_on(node: u32) -> Result<(), ConfigError> {
         .map_err(|error| wrong(KEY, error, "allow the engine to set its CPU affinity"))
 }
 
-pub(super) fn host_name() -> String {
+/// The name of this machine.
+pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

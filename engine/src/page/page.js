@@ -121,7 +121,7 @@ function engineRow(engine) {
       text.append(make("div", "bar", fill));
     }
   }
-  return make("div", "row", state, text);
+  return make("div", "row", make("div", "", state, make("div", "quiet", engine.machine ?? "")), text);
 }
 
 function fractionBar(fraction) {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use daos::{
-    Client, DaosError, Drain, Finding, MemberState, Members, PoolEntry, PoolHealth, PoolProperties,
+    Client, DaosError, Drain, Finding, Machines, MemberState, Members, PoolEntry, PoolHealth, PoolProperties,
     PoolSummary, TargetSpace, Tiers, Tolerance, VpoolState,
 };
 use daos_dsm::rpc::cells::CellState;
@@ -126,7 +126,9 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
     let end = clock.now() + PATIENCE;
     let all = async {
         let members = client.members().await?;
-        let events = newest_events(client).await?;
+        // A leader of the last release has no such procedure.
+        let machines = client.machines().await.unwrap_or_default();
+        let mut events = newest_events(client).await?;
         let pools = client.pool_list().await?;
         let asked = pools.iter().take(POOLS_ASKED).map(|pool| {
             let name = pool.uuid.to_string();
@@ -156,6 +158,9 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
         for (pool, replicas) in pools.iter().zip(&replicas) {
             problems.extend(replicas.iter().flat_map(|replicas| replicas.problems(&name_of(pool))));
         }
+        for line in problems.iter_mut().chain(&mut events) {
+            line["text"] = machines.added_to(line["text"].as_str().unwrap_or_default()).into();
+        }
         let rest = std::iter::repeat(None);
         let mut pools: Vec<_> = pools
             .iter()
@@ -169,7 +174,7 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
             pool["has_fault"] = has_fault.into();
         }
         Ok(json!({
-            "engines": engines(&members), "pools": pools, "events": events,
+            "engines": engines(&members, &machines), "pools": pools, "events": events,
             "problems": problems, "busiest": top.ok().and_then(Result::ok).as_ref().map(busiest),
         }))
     };
@@ -205,7 +210,7 @@ fn busiest(top: &daos::Top) -> Value {
     })
 }
 
-fn engines(members: &Members) -> Vec<Value> {
+fn engines(members: &Members, machines: &Machines) -> Vec<Value> {
     let engine = |member: &daos::MemberEntry| {
         let copies = member.copies.iter().map(|copy| {
             let progress = copy.progress;
@@ -220,6 +225,7 @@ fn engines(members: &Members) -> Vec<Value> {
         json!({
             "rank": member.rank, "state": state, "serves": member.state == MemberState::Joined,
             "leads": member.rank == members.leader, "copies": copies.collect::<Vec<_>>(),
+            "machine": machines.of(member.rank).map(ToString::to_string),
         })
     };
     members.members.iter().map(engine).collect()

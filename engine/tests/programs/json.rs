@@ -197,6 +197,7 @@ pub fn every_command() {
             Some("daos://tank/absent"),
         ),
         (&["filesystem", "versions", "daos://tank/tree/file"], Some("daos://tank/tree/absent")),
+        (&["filesystem", "removed", "daos://tank/tree/"], Some("daos://tank/absent/")),
         (&["filesystem", "restore", "daos://tank/tree/file", "--at", "now"], Some("soon")),
         (&["filesystem", "changes", "daos://tank/tree/", "--since", "now"], Some("soon")),
         (&["filesystem", "diff", "daos://tank/tree/", "now"], Some("soon")),

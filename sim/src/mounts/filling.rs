@@ -154,7 +154,7 @@ fn name(text: &str) -> Name {
     text.parse().expect("a name")
 }
 
-async fn set_quota(env: &SimEnv, door: &Door, is_hard: bool, bytes: u64) -> Result<(), String> {
+pub(super) async fn set_quota(env: &SimEnv, door: &Door, is_hard: bool, bytes: u64) -> Result<(), String> {
     let service = door.service(env);
     let set = async {
         if is_hard {

@@ -22,6 +22,7 @@ pub mod rogue;
 pub mod scaling;
 pub mod sharing;
 mod system;
+pub mod undo;
 mod work;
 
 pub use model::{Breach, Promise};

@@ -35,8 +35,16 @@ pub enum Promise {
     OneLockHolder,
     /// The changes between two snapshots are those that were made, also after aggregation.
     ChangesAreComplete,
-    /// After a rollback the tree is that of its snapshot, and stays so.
+    /// After a rollback the tree is that of its snapshot, and stays so. A restore gives removed files their last content.
     UndoIsExact,
+    /// A read of the past gives the bytes of that time, or an error. It gives no error within the history that the container reports.
+    PastIsTrue,
+    /// A snapshot has all its data, also one of the past.
+    SnapshotsAreWhole,
+    /// No other container takes history within the floor, and large dead files go before small ones.
+    SmallHistoryStays,
+    /// Each removal within the history is listed, and no move.
+    RemovalsAreListed,
     /// A copy shows a state that its source has had, and never an older one than before.
     CopyShowsOneMoment,
     /// After a round the sums of users, groups and folders are those of the tree, and so is the list of reached limits.

@@ -289,6 +289,7 @@ fn place(place: Where) -> Value {
         Where::Punched => json!("punched"),
         Where::Arena => json!("arena"),
         Where::Shared => json!("shared"),
+        Where::Hollow => json!("hollow"),
         Where::BlockTier(position) => match daos_vos::FarPlace::of(position) {
             Some(far) => json!(format!("region {} {:#x}", far.region, far.offset)),
             None => json!(format!("blocks {position:#x}")),

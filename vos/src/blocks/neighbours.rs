@@ -19,6 +19,7 @@ impl<E: Env> Pool<E> {
             |place: &BlockRef| self.0.blocks.as_ref().map(|tier| tier.series.index_of(place.position));
         let groups = sorted.chunk_by(|(_, one), (_, next)| {
             !next.is_far()
+                && !next.is_hollow()
                 && next.position <= one.bytes_of_tier().end + GAP_BYTES_MAX
                 && file_of(one) == file_of(next)
         });

@@ -6,13 +6,15 @@
 //!   two of them; so the answer is exact for a container that nobody changes, and near for others.
 //! * A slice looks at few keys or extents, however many there are, and reads no data.
 
+use std::ops::Range;
+
 use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_xstream::Env;
 
 use super::{ArrayKeys, Container};
 use crate::{
-    Anchor, Error, FetchRequest, Fetched, ScrubRate,
-    extents::Windows,
+    ARRAY_BYTES_MAX, Anchor, Error, FetchRequest, Fetched, ScrubRate,
+    extents::{Windows, hollow::is_hollow},
     memory,
     records::{Extent, Extents, PUNCHED, Version},
     scrub::Pace,
@@ -38,6 +40,30 @@ impl Census {
     }
 }
 
+/// What a walk adds up: the records that one state shows.
+#[derive(Clone, Copy)]
+pub(super) struct Counted {
+    /// The state.
+    pub at: Epoch,
+    /// Older records are left out.
+    pub since: Epoch,
+    /// What each record counts as, beside its data.
+    pub record_bytes: u64,
+}
+
+impl Counted {
+    const NEWEST: Self = Self { at: Epoch::MAX, since: Epoch::ZERO, record_bytes: 0 };
+
+    /// What a key adds to the `bytes` below it.
+    pub fn with_key(&self, key: &[u8], bytes: u64) -> u64 {
+        if bytes == 0 || self.record_bytes == 0 { bytes } else { bytes + key.len() as u64 }
+    }
+
+    pub fn version(&self, version: &Version) -> u64 {
+        if version.epoch < self.since.0 { 0 } else { self.record_bytes + u64::from(version.length) }
+    }
+}
+
 impl<E: Env> Container<E> {
     /// Finds out how much is history. Each record that is looked at counts as [`ScrubRate::RECORD_BYTES`] against `rate`. Ends early, with
     /// [`Error::NotFound`], when the container is destroyed.
@@ -54,18 +80,29 @@ impl<E: Env> Container<E> {
             let objects = self.walk_step(&mut anchor, list).await?;
             pace.spend_records(began, objects.len()).await;
             for object in objects {
-                visible_bytes += match object.object_type() {
-                    ObjectType::Array => self.visible_in_array(object, None, &mut pace).await?,
-                    ObjectType::KeyValue => self.visible_in_keys(object, None, &mut pace).await?,
-                    ObjectType::Document => self.visible_in_document(object, &mut pace).await?,
-                };
+                visible_bytes += self.visible_in_object(object, Counted::NEWEST, &mut pace).await?;
             }
         }
         Ok(Census { visible_bytes, data_bytes: self.pool().paged(|| self.usage()).await?.data_bytes })
     }
 
+    pub(super) async fn visible_in_object(
+        &self,
+        object: ObjectId,
+        counted: Counted,
+        pace: &mut Pace<'_, E>,
+    ) -> Result<u64, Error> {
+        match object.object_type() {
+            ObjectType::Array => {
+                self.visible_in_array((object, None), 0..ARRAY_BYTES_MAX, counted, pace).await
+            }
+            ObjectType::KeyValue => self.visible_in_keys(object, None, counted, pace).await,
+            ObjectType::Document => self.visible_in_document(object, counted, pace).await,
+        }
+    }
+
     /// Does a step of the walk. It works on a copy of `position`, so that an absent page restarts it from the same place.
-    async fn walk_step<P: Clone, R>(
+    pub(super) async fn walk_step<P: Clone, R>(
         &self,
         position: &mut P,
         step: impl Fn(&mut P) -> Result<R, Error>,
@@ -84,85 +121,109 @@ impl<E: Env> Container<E> {
         &self,
         object: ObjectId,
         dkey: Option<&[u8]>,
+        at: Epoch,
         anchor: &mut Anchor,
     ) -> Result<Vec<Vec<u8>>, Error> {
         let mut keys = Vec::new();
         let found = |key: &[u8]| keys.push(key.to_vec());
         match dkey {
-            None => self.enumerate_keys(object, Epoch::MAX, anchor, PAGE, found)?,
-            Some(dkey) => self.enumerate_akeys(object, dkey, Epoch::MAX, anchor, PAGE, found)?,
+            None => self.enumerate_keys(object, at, anchor, PAGE, found)?,
+            Some(dkey) => self.enumerate_akeys(object, dkey, at, anchor, PAGE, found)?,
         }
         Ok(keys)
     }
 
-    async fn visible_in_document(&self, object: ObjectId, pace: &mut Pace<'_, E>) -> Result<u64, Error> {
+    async fn visible_in_document(
+        &self,
+        object: ObjectId,
+        counted: Counted,
+        pace: &mut Pace<'_, E>,
+    ) -> Result<u64, Error> {
         let (mut bytes, mut anchor) = (0, Anchor::default());
         while !anchor.at_end() {
             let began = pace.now();
-            let dkeys = self.walk_step(&mut anchor, |anchor| self.next_keys(object, None, anchor)).await?;
+            let dkeys = self
+                .walk_step(&mut anchor, |anchor| self.next_keys(object, None, counted.at, anchor))
+                .await?;
             pace.spend_records(began, dkeys.len()).await;
             for dkey in dkeys {
-                bytes += self.visible_in_keys(object, Some(&dkey), pace).await?;
+                bytes +=
+                    counted.with_key(&dkey, self.visible_in_keys(object, Some(&dkey), counted, pace).await?);
             }
         }
         Ok(bytes)
     }
 
     /// Bytes of the values of a KV, or of the akeys of a dkey.
-    async fn visible_in_keys(
+    pub(super) async fn visible_in_keys(
         &self,
         object: ObjectId,
         dkey: Option<&[u8]>,
+        counted: Counted,
         pace: &mut Pace<'_, E>,
     ) -> Result<u64, Error> {
         let (mut bytes, mut anchor) = (0, Anchor::default());
         while !anchor.at_end() {
             let (began, mut arrays) = (pace.now(), Vec::new());
-            let keys = self.walk_step(&mut anchor, |anchor| self.next_keys(object, dkey, anchor)).await?;
+            let keys = self
+                .walk_step(&mut anchor, |anchor| self.next_keys(object, dkey, counted.at, anchor))
+                .await?;
             for key in &keys {
                 let request = match dkey {
                     None => FetchRequest { object, dkey: key, akey: None },
                     Some(dkey) => FetchRequest { object, dkey, akey: Some(key) },
                 };
-                match self.pool().paged_cold(|| self.visible_in_value(&request)).await {
-                    Ok(length) => bytes += length,
+                match self.pool().paged_cold(|| self.visible_in_value(&request, counted)).await {
+                    Ok(length) => bytes += counted.with_key(key, length),
                     Err(Error::WrongType(_)) => arrays.push(key),
                     Err(error) => return Err(error),
                 }
             }
             pace.spend_records(began, keys.len()).await;
             for akey in arrays {
-                bytes += self.visible_in_array(object, dkey.map(|dkey| (dkey, &akey[..])), pace).await?;
+                let array = (object, dkey.map(|dkey| (dkey, &akey[..])));
+                bytes += self.visible_in_array(array, 0..ARRAY_BYTES_MAX, counted, pace).await?;
             }
         }
         Ok(bytes)
     }
 
-    fn visible_in_value(&self, request: &FetchRequest<'_>) -> Result<u64, Error> {
-        self.view(|view| match view.version(request, Epoch::MAX)? {
-            Fetched::Value(place) => Ok(u64::from(memory::read::<Version>(view.heap, place)?.length)),
+    fn visible_in_value(&self, request: &FetchRequest<'_>, counted: Counted) -> Result<u64, Error> {
+        self.view(|view| match view.version(request, counted.at)? {
+            Fetched::Value(place) => Ok(counted.version(memory::read(view.heap, place)?)),
             Fetched::Punched(_) | Fetched::Miss => Ok(0),
         })
     }
 
-    async fn visible_in_array(
+    pub(super) async fn visible_in_array(
         &self,
-        object: ObjectId,
-        keys: ArrayKeys<'_>,
+        (object, keys): (ObjectId, ArrayKeys<'_>),
+        range: Range<u64>,
+        counted: Counted,
         pace: &mut Pace<'_, E>,
     ) -> Result<u64, Error> {
         let next_window = |left: &mut Option<Windows>| {
             self.view(|view| {
-                let (Some(head), hidden) = view.array(object, keys, Epoch::MAX)? else { return Ok(None) };
+                let (Some(head), hidden) = view.array(object, keys, counted.at)? else { return Ok(None) };
                 let written = tree::summary(view.heap, Extents, head.extents)?;
-                let windows = left.get_or_insert_with(|| Windows::new(written.start..written.end));
+                let windows = left.get_or_insert_with(|| {
+                    Windows::new(written.start.max(range.start)..written.end.min(range.end))
+                });
                 let (mut scratch, mut bytes) = (self.0.scratch.borrow_mut(), 0);
-                if windows.next(view.heap, head, (hidden, u64::MAX), &mut scratch)?.is_none() {
+                if windows
+                    .next(view.heap, head, (hidden.max(counted.since.0), counted.at.0), &mut scratch)?
+                    .is_none()
+                {
                     return Ok(None);
                 }
                 for segment in scratch.segments.iter().filter(|segment| segment.extent != 0) {
                     if memory::read::<Extent>(view.heap, segment.extent)?.flags & PUNCHED == 0 {
-                        bytes += segment.end - segment.start;
+                        let data = if is_hollow(view.heap, segment.extent)? {
+                            0
+                        } else {
+                            segment.end - segment.start
+                        };
+                        bytes += counted.record_bytes + data;
                     }
                 }
                 Ok(Some((bytes, scratch.segments.len())))

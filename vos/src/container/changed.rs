@@ -8,8 +8,9 @@ use daos_xstream::Env;
 use super::Container;
 use crate::{
     Comparison, Error,
-    groups::{self, Place},
+    groups::{self, Entry, Place},
     memory,
+    read::View,
     records::{ContainerRecord, Group},
 };
 
@@ -77,12 +78,30 @@ impl<E: Env> Container<E> {
     pub(super) fn recent_names(
         &self,
         range: EpochRange,
-        (epoch, cookie, mut place): Recent,
+        recent: Recent,
     ) -> Result<(Vec<ChangedName>, Option<Recent>), Error> {
+        let mut names = Vec::new();
+        let next = self.visit_changes(range, recent, |view, epoch, entry| {
+            view.change(epoch, entry, &mut |change| {
+                names.push((change.object, change.dkey.map(<[u8]>::to_vec)))
+            })
+        })?;
+        names.sort_unstable();
+        names.dedup();
+        Ok((names, next))
+    }
+
+    /// Visits the next entries of the groups of `range`, oldest first. Returns where to go on.
+    pub(super) fn visit_changes(
+        &self,
+        range: EpochRange,
+        (epoch, cookie, mut place): Recent,
+        mut visit: impl FnMut(&View<'_>, Epoch, Entry) -> Result<(), Error>,
+    ) -> Result<Option<Recent>, Error> {
         self.view(|view| {
             let by_epoch =
                 *memory::read(view.heap, self.0.record + offset_of!(ContainerRecord, by_epoch) as u64)?;
-            let (mut from, mut names, mut looks, mut next) = ((epoch, cookie), Vec::new(), 0, None);
+            let (mut from, mut looks) = ((epoch, cookie), 0);
             while let Some(group) = groups::next_by_epoch(view.heap, by_epoch, from, range)? {
                 let record: &Group = memory::read(view.heap, group)?;
                 let here = (Epoch(record.epoch), Cookie(record.cookie));
@@ -90,15 +109,12 @@ impl<E: Env> Container<E> {
                 let stopped = groups::visit_from(view.heap, group, start, &mut |entry| {
                     looks += 1;
                     if looks <= CHANGES_MAX {
-                        view.change(here.0, entry, &mut |change| {
-                            names.push((change.object, change.dkey.map(<[u8]>::to_vec)));
-                        })?;
+                        visit(&view, here.0, entry)?;
                     }
                     Ok(looks <= CHANGES_MAX)
                 })?;
                 if let Some(place) = stopped {
-                    next = Some((here.0, here.1, place));
-                    break;
+                    return Ok(Some((here.0, here.1, place)));
                 }
                 place = Place::default();
                 from = match record.cookie.checked_add(1) {
@@ -106,9 +122,7 @@ impl<E: Env> Container<E> {
                     None => (here.0.next(), Cookie(0)),
                 };
             }
-            names.sort_unstable();
-            names.dedup();
-            Ok((names, next))
+            Ok(None)
         })
     }
 }

@@ -146,7 +146,7 @@ impl<E: Env> Container<E> {
     }
 
     /// The next slice of long work, once others have had their turn and its pages are in memory.
-    async fn next_slice<R>(
+    pub(super) async fn next_slice<R>(
         &self,
         mut slice: impl FnMut(&mut Editor<'_, '_>, SliceSize) -> Result<R, Error>,
     ) -> Result<(R, Sealed), Error> {

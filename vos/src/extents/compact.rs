@@ -60,7 +60,7 @@ pub(crate) fn trim(
 ) -> Result<Option<Vec<Range<u64>>>, Error> {
     let (head_place, head) = head_of(editor, holder)?;
     let extent: Extent = *editor.read(place)?;
-    if extent.flags & PUNCHED != 0 {
+    if extent.flags & PUNCHED != 0 || super::hollow::is_hollow(editor.heap(), place)? {
         return Ok(None);
     }
     let whole = extent.start..extent.end;

@@ -390,11 +390,12 @@ fn unlink_with(
     if add_references(editor, owner, -1)? == 0 {
         let record: Extent = *editor.read(owner)?;
         let length = record.end - record.start;
-        if record.flags & STORED != 0 && give_back_blocks {
+        let has_data = record.flags & PUNCHED == 0 && !super::hollow::is_hollow(editor.heap(), owner)?;
+        if has_data && record.flags & STORED != 0 && give_back_blocks {
             let position: u64 = *editor.read(owner + EXTENT_BYTES)?;
             editor.freed_blocks.push((position, length));
         }
-        if record.flags & PUNCHED == 0 {
+        if has_data {
             editor.count_record(0, -(length as i64));
         }
         if let Some(block) = super::data::detached_block(editor.heap(), owner)? {

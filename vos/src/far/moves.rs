@@ -61,7 +61,7 @@ fn extents_of(heap: &Heap, container: u64, object: ObjectId) -> Result<Option<u6
 fn stored_owner(heap: &Heap, place: u64) -> Result<Option<(u64, Extent, u64)>, Error> {
     let place = extents::owner_of(heap, place)?;
     let owner: Extent = *memory::read(heap, place)?;
-    (owner.flags & STORED != 0)
+    (owner.flags & STORED != 0 && !extents::hollow::is_hollow(heap, place)?)
         .then(|| Ok((place, owner, extents::stored_position(heap, place)?)))
         .transpose()
 }

@@ -98,7 +98,8 @@ impl<'h> Checker<'h> {
         }
         let length = extent.end.checked_sub(extent.start).filter(|&length| length > 0);
         let length = length.ok_or(Error::Corrupt { place: "extent", position: place })?;
-        self.counts.data_bytes += length;
+        let is_hollow = extents::hollow::is_hollow(self.heap, place)?;
+        self.counts.data_bytes += if is_hollow { 0 } else { length };
         let located = extents::locate(self.heap, place, extent.start..extent.end)?;
         let chunk = u64::from(extent.chunk_bytes);
         let count = (extent.end - 1) / chunk - extent.start / chunk + 1;
@@ -119,6 +120,9 @@ impl<'h> Checker<'h> {
             }
             ExtentSource::Stored { position, checksums: (_, checksums), .. } => {
                 self.reach(place, EXTENT_BYTES + 8 + count * 4);
+                if is_hollow {
+                    return Ok(());
+                }
                 let mut start = extent.start;
                 let chunks = checksums.iter().map(|&checksum| {
                     let end = ((start / chunk + 1) * chunk).min(extent.end);

@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use crate::support::{driver::verify, far_sample, image, sample};
+use crate::support::{driver::verify, far_sample, hollow_sample, image, sample};
 use crate::world::{Random, World, media::TestMedia};
 use daos_vos::{MediaInspection, Pool};
 use daos_xstream::Env;
@@ -22,6 +22,8 @@ const FIRST_FAR: u64 = 3;
 const PRESENT_FAR: u64 = 4;
 /// The version of a pool that is one space. Release 0.2.0 stored its image, whose heap has version 2 and a second file.
 const ONE_SPACE: u64 = 5;
+/// The version of a pool that has had a hollow extent.
+const HOLLOW: u64 = 6;
 
 fn image_of(name: &str) -> Vec<(String, Vec<u8>)> {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
@@ -33,6 +35,9 @@ async fn holds_what_it_held<E: Env>(pool: &Pool<E>, version: u64) {
     assert_eq!(sample::check(pool).await, Ok(()));
     if version >= FIRST_FAR {
         far_sample::check(pool).await;
+    }
+    if version >= HOLLOW {
+        hollow_sample::check(pool).await;
     }
     verify(pool).await.expect("a sound pool");
 }
@@ -57,15 +62,21 @@ fn the_pool_of_which_images_are_made_can_be_made() {
         holds_what_it_held(&pool, PRESENT).await;
         far_sample::add(&pool).await.expect("regions");
         holds_what_it_held(&pool, PRESENT_FAR).await;
+        hollow_sample::add(&pool).await.expect("a hollow extent");
+        pool.resize(32 << 20).await.expect("one space");
+        holds_what_it_held(&pool, HOLLOW).await;
     });
     ended.expect("the run ends");
 }
 
 #[test]
 fn an_image_of_each_format_opens_and_holds_what_it_held() {
-    for version in 1..=ONE_SPACE {
+    for version in 1..=HOLLOW {
         let files = image_of(&format!("format-{version}.image"));
-        let (heap_version, file_count) = if version == ONE_SPACE { (2, 4) } else { (1, 3) };
+        let (heap_version, file_count) = match version {
+            ONE_SPACE | HOLLOW => (2, 4),
+            _ => (1, 3),
+        };
         assert_eq!(files.len(), file_count);
         let simulation = Simulation::new(2, Config::default());
         let node = simulation.add_node(1);

@@ -13,6 +13,7 @@ mod dropped;
 mod gathering;
 mod golden;
 mod handles;
+mod hollow;
 mod listings;
 mod misses;
 mod model;

@@ -22,6 +22,8 @@ use crate::{
 const MARK_OFFSET: u64 = LABEL_BYTES as u64;
 /// The frames behind a snapshot take so many bytes, or as many as the snapshot, before the next one is written.
 const LOG_BYTES_MIN: u64 = 1 << 20;
+/// In a damaged table, frames are looked for beyond so many blocks that are none.
+const SKIPPED_BLOCKS_MAX: u32 = 256;
 
 /// What one drive has of the table.
 #[derive(Default)]
@@ -31,6 +33,8 @@ pub struct Stored {
     pub records: Vec<u8>,
     pub area: u64,
     pub mark: Position,
+    /// The newest position that the drive has had: that of its table, its commit mark, or a frame beyond damage.
+    pub reached: Position,
 }
 
 /// Reads the newest table of a drive, as far as it is sound. `None`: reads fail, and no commit mark says what that hides.
@@ -53,7 +57,7 @@ pub async fn read(device: &dyn Device, label: &Label) -> Option<Stored> {
         let (position, records) =
             frame_at(label.area_offset(area), label.area_bytes()).await.unwrap_or_default();
         if position > stored.position {
-            stored = Stored { position, records, area, mark };
+            stored = Stored { position, records, area, ..stored };
         }
     }
     let mut end = frame::bytes_for(stored.records.len());
@@ -64,6 +68,20 @@ pub async fn read(device: &dyn Device, label: &Label) -> Option<Stored> {
         end += frame::bytes_for(records.len());
         stored.position = position;
         stored.records.extend(records);
+    }
+    stored.reached = stored.position.max(mark);
+    // A crash may have come between the last frame and its mark, which another drive has.
+    for area in (0..2).filter(|_| stored.position < mark) {
+        let (mut at, mut skipped) = (0, 0);
+        while at < label.area_bytes() && skipped < SKIPPED_BLOCKS_MAX {
+            match frame_at(label.area_offset(area) + at, label.area_bytes() - at).await {
+                Some((position, payload)) => {
+                    stored.reached = stored.reached.max(position);
+                    at += frame::bytes_for(payload.len());
+                }
+                None => (at, skipped) = (at + BLOCK, skipped + 1),
+            }
+        }
     }
     (!has_failed.get() || mark != Position::default()).then_some(stored)
 }

@@ -56,8 +56,7 @@ impl<E: Env> Loaded<E> {
                 tracing::error!(path, "a device is not used: its file table cannot be read");
                 continue;
             };
-            let position =
-                if env.has_defect(UNREAD_MARK) { stored.position } else { stored.position.max(stored.mark) };
+            let position = if env.has_defect(UNREAD_MARK) { stored.position } else { stored.reached };
             if let Some(twin) = found.iter().find(|twin| twin.label.drive == label.drive) {
                 let both = format!("{} and {path} both have the label of drive {}", twin.path, label.drive);
                 let newer = match position.cmp(&reached[&label.drive]) {

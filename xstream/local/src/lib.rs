@@ -23,6 +23,7 @@ mod counters;
 mod fabric;
 mod groups;
 mod handshake;
+pub mod mounts;
 mod options;
 mod peer;
 mod region;

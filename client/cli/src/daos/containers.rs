@@ -4,6 +4,7 @@ use daos::{
     Capabilities, Client, ContainerEntry, ContainerKind, ContainerProperties, DaosError, Epoch,
     FormatOptions, History, OpenOptions, PropertiesSet, Schedule, SnapshotEntry,
     class::{self, Redundancy, Schema},
+    history::{CutCause, HistoryReach},
 };
 use daos_program::{
     moments::{epoch_of, utc},
@@ -369,9 +370,20 @@ async fn query(opened: &Opened) -> Result<Answer, Failure> {
         0 => String::new(),
         bytes => format!("\nquota {}", show_size(bytes)),
     };
-    let reach = match space.oldest {
+    let since = |epoch: Epoch| match epoch {
         Epoch::ZERO => "back to the beginning".to_owned(),
-        oldest => format!("back to epoch {}", shown(oldest)),
+        epoch => format!("back to epoch {}", shown(epoch)),
+    };
+    let HistoryReach { whole_from, cause } =
+        opened.container.handle().reach().await.map_err(DaosError::from)?;
+    let mut reach = since(space.oldest);
+    if whole_from > space.oldest {
+        reach = format!("names and small files {reach}; everything {}", since(whole_from));
+    }
+    reach += match cause {
+        None => "",
+        Some(CutCause::Quota) => "\nhistory was cut early, because a quota was reached",
+        Some(_) => "\nhistory was cut early, because the pool was nearly full",
     };
     let text = format!(
         "container {} ({})\nlayout {layout}, owner {}:{}\n{} kept, {} of it history, {reach}{quota}\nnewest epoch {}\n{} handles, {} snapshots",
@@ -386,6 +398,7 @@ async fn query(opened: &Opened) -> Result<Answer, Failure> {
         reply.snapshots
     );
     let mut answer = Answer::new(&reply, text);
+    (answer.response["whole_from"], answer.response["history_cut_by"]) = (json!(whole_from), json!(cause));
     past::describe_copy(&opened.container, &mut answer).await?;
     Ok(answer)
 }

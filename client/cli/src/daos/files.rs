@@ -1,6 +1,10 @@
 //! `daos filesystem`.
 
-use std::{path::Path, str::FromStr, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    str::FromStr,
+    time::Duration,
+};
 
 use daos::{
     Anchor, Capabilities, Client, ClientEnv, DaosError, Fs, FsError, Identity, Objects, OpenOptions,
@@ -16,10 +20,12 @@ use daos_types::text::escape_bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::{Opened, arguments::FilesystemCommand, diff, options, past, scan, streams, tree};
+use super::{Opened, arguments::FilesystemCommand, diff, options, scan, streams, tree};
 
 /// Entries that one request lists.
 pub(super) const PAGE_ENTRIES: u32 = 256;
+
+pub(super) use daos_program::entries::{attributes, set_name, type_name};
 
 /// A place in a POSIX container: `daos://POOL/CONT/PATH`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,9 +35,17 @@ pub(super) struct Remote {
     pub path: String,
     /// Whose mount has named the container, if the caller has not.
     pub mounter: Option<Identity>,
+    /// The root of that mount.
+    pub mount: Option<PathBuf>,
 }
 
 impl Remote {
+    /// A path of the container as the caller would name it on its mount. Without one it stays as it is.
+    pub fn local(&self, path: &[u8]) -> Vec<u8> {
+        let root = self.mount.as_ref().map_or(&[][..], |root| root.as_os_str().as_encoded_bytes());
+        [root.strip_suffix(b"/").unwrap_or(root), path].concat()
+    }
+
     /// Opens the container, with no more rights than the user whose mount has named it.
     pub async fn open(&self, client: &Client, options: OpenOptions) -> Result<Opened, Failure> {
         self.open_for(client, options, options.capabilities).await
@@ -103,7 +117,13 @@ impl FromStr for Remote {
         if pool.is_empty() || container.is_empty() {
             return Err(wrong());
         }
-        Ok(Self { pool: pool.into(), container: container.into(), path: format!("/{path}"), mounter: None })
+        Ok(Self {
+            pool: pool.into(),
+            container: container.into(),
+            path: format!("/{path}"),
+            mounter: None,
+            mount: None,
+        })
     }
 }
 
@@ -132,7 +152,7 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
         FilesystemCommand::List { path, long } => list(client, &path.parse()?, long).await,
         FilesystemCommand::Stat { path } => stat(client, &path.parse()?).await,
         FilesystemCommand::Du(du) => scan::du::run(client, &du, json_wanted).await,
-        FilesystemCommand::Find(_) => unreachable!("it connects by itself"),
+        FilesystemCommand::Find(_) | FilesystemCommand::Past(_) => unreachable!("it connects by itself"),
         FilesystemCommand::Mkdir { path, parents } => tree::mkdir(client, &path.parse()?, parents).await,
         FilesystemCommand::Remove { paths, recursive, force } => {
             let places = paths.iter().map(|path| path.parse()).collect::<Result<Vec<Remote>, _>>()?;
@@ -161,7 +181,6 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
             )
             .await
         }
-        FilesystemCommand::Past(command) => past::of_files(client, command, json_wanted).await,
         FilesystemCommand::Verify(_) | FilesystemCommand::Accounting(_) => {
             unreachable!("it connects by itself")
         }
@@ -345,33 +364,6 @@ pub(super) fn long_row(inode: &Inode, name: String) -> Vec<String> {
         utc(seconds),
         name,
     ]
-}
-
-pub(super) fn type_name(file_type: FileType) -> &'static str {
-    match file_type {
-        FileType::File => "file",
-        FileType::Directory => "directory",
-        FileType::Symlink => "symlink",
-    }
-}
-
-/// Gives an object a name or a path. JSON holds only Unicode, so one that is not UTF-8 also gets a field that ends with `_hex`.
-pub(super) fn set_name(object: &mut serde_json::Value, field: &str, name: &[u8]) {
-    object[field] = String::from_utf8_lossy(name).into();
-    if str::from_utf8(name).is_err() {
-        object[format!("{field}_hex")] =
-            String::from_iter(name.iter().map(|byte| format!("{byte:02x}"))).into();
-    }
-}
-
-pub(super) fn attributes(inode: &Inode, name: &[u8]) -> serde_json::Value {
-    let mut object = json!({
-        "name": null, "type": type_name(inode.file_type), "mode": format!("{:04o}", inode.permissions), "uid": inode.uid,
-        "gid": inode.gid, "size": inode.size, "atime_ns": inode.accessed, "mtime_ns": inode.modified,
-        "ctime_ns": inode.changed, "oid": inode.object,
-    });
-    set_name(&mut object, "name", name);
-    object
 }
 
 #[cfg(test)]

@@ -61,6 +61,9 @@ pub fn main() -> ExitCode {
     if let Command::Filesystem(FilesystemCommand::Find(find)) = &arguments.command {
         return scan::find::main(&arguments.system, find);
     }
+    if let Command::Filesystem(FilesystemCommand::Past(command)) = &arguments.command {
+        return past::of_files(&arguments.system, command);
+    }
     if let Command::Container(ContainerCommand::Past(ContainerPast::Mirror(mirror))) = &arguments.command {
         return finish("daos", json, past::mirror::run(&arguments.system, mirror));
     }

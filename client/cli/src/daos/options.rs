@@ -120,12 +120,26 @@ fn mount_state(path: &Path) -> Result<(serde_json::Value, Identity), Failure> {
 pub fn place_of(text: &str) -> Result<Remote, Failure> {
     let named = text.parse();
     let path = Path::new(text);
-    let whole = std::path::absolute(path).and_then(|path| {
-        let real = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
-        path.ancestors().find_map(real).ok_or(std::io::ErrorKind::NotFound.into())
-    });
+    let whole =
+        std::path::absolute(path).or_else(|error| from_removed_folder(path).ok_or(error)).and_then(|path| {
+            let real = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+            path.ancestors().find_map(real).ok_or(std::io::ErrorKind::NotFound.into())
+        });
     let (Err(_), Ok(whole)) = (&named, whole) else { return named };
     place_on_mount(text, &whole)
+}
+
+/// The whole form of a relative path, if the working folder was removed. The shell still knows its path.
+fn from_removed_folder(path: &Path) -> Option<std::path::PathBuf> {
+    let mut whole = std::path::PathBuf::from(std::env::var_os("PWD")?);
+    for part in path.components() {
+        match part {
+            std::path::Component::ParentDir => _ = whole.pop(),
+            std::path::Component::Normal(name) => whole.push(name),
+            _ => {}
+        }
+    }
+    whole.is_absolute().then_some(whole)
 }
 
 /// The same, but it refuses a path on a mount that has a symbolic link. The link's maker would choose the place.
@@ -157,10 +171,11 @@ fn place_on_mount(text: &str, whole: &Path) -> Result<Remote, Failure> {
         }
         if let (Some(container), Ok(inside)) = (state["container"].as_str(), whole.strip_prefix(root)) {
             let place = format!("daos://{container}/{}", inside.display()).parse()?;
-            return Ok(Remote { mounter: Some(mounter), ..place });
+            return Ok(Remote { mounter: Some(mounter), mount: Some(root.to_owned()), ..place });
         }
     }
     text.parse()
+        .map_err(|failure: Failure| Failure::new(failure.status, failure.message + ", or a path on a mount"))
 }
 
 pub fn query(path: &Path) -> Result<Answer, Failure> {

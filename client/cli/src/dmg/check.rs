@@ -119,7 +119,17 @@ impl Check<'_> {
         Self { end: self.end.min(self.client.env().clock().now() + time), ..self }
     }
 
+    /// The lines about the system. Those that need a look name their machines.
     async fn system(self) -> Vec<String> {
+        let (lines, machines) = both(self.lines(), self.ask(self.client.machines())).await;
+        let machines = machines.unwrap_or_default();
+        lines
+            .into_iter()
+            .map(|line| if line.starts_with("ok") { line } else { machines.added_to(&line) })
+            .collect()
+    }
+
+    async fn lines(self) -> Vec<String> {
         let through_leader = async {
             let members = self.members().await?;
             let rest = both(self.pools(&members), both(self.findings(), self.drives(&members)));

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use daos::{Client, CopyEntry, DaosError, MemberEntry, MemberState, Members, ReplicaState, VpoolState};
+use daos::{
+    Client, CopyEntry, DaosError, Machines, MemberEntry, MemberState, Members, ReplicaState, VpoolState,
+};
 use daos_program::{
     moments::utc,
     output::{Answer, Failure, table},
@@ -11,7 +13,7 @@ use daos_program::{
 use daos_xstream::{
     Clock, Env, join_all,
     rpc::{
-        Opcode, RANK_ANY,
+        Opcode, RANK_ANY, Status,
         system::{self, SystemInfo},
     },
     timeout,
@@ -97,26 +99,36 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
     // The only replica of the metadata publishes no other address, and may still lead other engines.
     let serves = |body: &Vec<u8>| postcard::from_bytes(body).is_ok_and(|info: SystemInfo| info.serves);
     let has_services = !is_alone || answers.iter().flatten().any(serves);
-    let mut known = if has_services { known(client).await } else { BTreeMap::new() };
-    let removed = if known.is_empty() { Vec::new() } else { removed(client).await };
+    let known = if has_services { known(client).await } else { Ok(BTreeMap::new()) };
+    let (is_partial, mut known) = (known.is_err(), known.unwrap_or_default());
+    let (removed, machines) = match known.is_empty() {
+        true => Default::default(),
+        false => (removed(client).await, machines(client).await),
+    };
     let is_alone = is_alone && known.is_empty();
     let has_copies = known.values().any(|known| !known.copies.is_empty());
-    let mut head = vec!["Rank", "UUID", "State", "Metadata", "Targets", "PID", "Version"];
+    let mut head = vec!["Rank", "UUID", "State", "Metadata", "Targets", "PID", "Version", "Machine"];
     head.extend(has_copies.then_some("Copies"));
     let mut rows = vec![head.into_iter().map(str::to_owned).collect::<Vec<_>>()];
     let (mut members, mut metrics, mut last) = (Vec::new(), String::new(), None);
     let mut add = |rank: String, info: Option<&SystemInfo>, known: Known| {
         let Known { state, metadata, copies, .. } = known;
         let of_info = |text: fn(&SystemInfo) -> String| info.map_or_else(|| "-".to_owned(), text);
+        let machine = rank.parse().ok().and_then(|rank| machines.of(rank));
         let mut row = vec![rank, of_info(|info| info.uuid.to_string()), state.clone(), metadata.clone()];
-        let numbers: [fn(&SystemInfo) -> String; 3] =
-            [|info| info.targets.to_string(), |info| info.pid.to_string(), |info| info.version.clone()];
-        row.extend(numbers.map(of_info));
+        let details = [
+            info.map(|info| info.targets).or_else(|| machine?.targets).map(|count| count.to_string()),
+            info.map(|info| info.pid.to_string()),
+            info.map(|info| info.version.clone()).or_else(|| machine?.version.clone()),
+            machine.map(ToString::to_string),
+        ];
+        row.extend(details.map(|detail| detail.unwrap_or_else(|| "-".to_owned())));
         row.extend(has_copies.then(|| listed(&copies)));
         let mut member =
             info.map_or_else(|| json!({ "rank": row[0].parse::<u32>().ok() }), |info| json!(info));
         member["state"] = state.into();
         member["metadata"] = metadata.into();
+        member["machine"] = json!(machine);
         if has_copies {
             member["copies"] = json!(copies);
         }
@@ -158,19 +170,24 @@ async fn query(client: &Client) -> Result<Answer, Failure> {
             metrics += &format!("to look at it: http://127.0.0.1:{port}/ (metrics: /metrics)\n");
         }
     }
+    if is_partial {
+        metrics += "this list may be partial: it has the engines of this daos.json; administrators see all\n";
+    }
     // Those whose addresses the client does not have.
     if !known.is_empty() {
         let ranks = named(known.keys().copied());
-        metrics += &format!(
-            "not in this daos.json, and so without details: {ranks}; dmg system check covers them\n"
-        );
+        metrics +=
+            &format!("not in this daos.json, and so not asked: {ranks}; dmg system check covers them\n");
     }
     known.into_iter().for_each(|(rank, known)| add(rank.to_string(), None, known));
     match last {
         Some(error) if members.iter().all(|member| member.get("pid").is_none()) => Err(error.into()),
         _ => {
             let state = members.first().map_or(Value::Null, |member| member["state"].clone());
-            Ok(Answer::new(json!({ "members": members, "state": state }), table(&rows) + &metrics))
+            Ok(Answer::new(
+                json!({ "members": members, "state": state, "is_partial": is_partial }),
+                table(&rows) + &metrics,
+            ))
         }
     }
 }
@@ -191,13 +208,13 @@ impl Known {
     }
 }
 
-/// What the system says of its engines; nothing if nobody leads it.
-async fn known(client: &Client) -> BTreeMap<u32, Known> {
+/// What the system says of its engines; nothing if nobody leads it. Fails for a user who is no administrator.
+async fn known(client: &Client) -> Result<BTreeMap<u32, Known>, DaosError> {
     let clock = client.env().clock();
-    let Ok(Ok(Members { leader, members, .. })) =
-        timeout(clock, clock.now() + SILENT, client.members()).await
-    else {
-        return BTreeMap::new();
+    let Members { leader, members, .. } = match timeout(clock, clock.now() + SILENT, client.members()).await {
+        Ok(Ok(members)) => members,
+        Ok(Err(error)) if error.status() == Status::NOT_PERMITTED.0 => return Err(error),
+        _ => return Ok(BTreeMap::new()),
     };
     let known = |member: MemberEntry| {
         let MemberEntry { rank, state, replica, copies, drain, .. } = member;
@@ -207,7 +224,17 @@ async fn known(client: &Client) -> BTreeMap<u32, Known> {
         let state = drain.map_or_else(|| state.to_string(), |drain| drain.to_string());
         (rank, Known { state, is_out: is_out || drain.is_some(), metadata, copies })
     };
-    members.into_iter().map(known).collect()
+    Ok(members.into_iter().map(known).collect())
+}
+
+/// The machines of the engines; none if nobody leads, or an engine of the last release does.
+async fn machines(client: &Client) -> Machines {
+    let clock = client.env().clock();
+    timeout(clock, clock.now() + SILENT, client.machines())
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .unwrap_or_default()
 }
 
 /// The removed ranks, which `daos.json` may still name; none if nobody leads.
@@ -335,7 +362,11 @@ async fn events(client: &Client) -> Result<Answer, Failure> {
     }
     lines.sort();
     all.sort_by_key(|event| event["number"].as_u64());
-    let lines: Vec<String> = lines.into_iter().map(|(_, line)| line).collect();
+    let machines = machines(client).await;
+    for event in &mut all {
+        event["machine"] = json!(event["rank"].as_u64().and_then(|rank| machines.of(rank.try_into().ok()?)));
+    }
+    let lines: Vec<String> = lines.into_iter().map(|(_, line)| machines.added_to(&line)).collect();
     let text =
         if lines.is_empty() { "nothing has happened to the engines".to_owned() } else { lines.join("\n") };
     Ok(Answer::new(json!({ "events": all }), text))

@@ -4,7 +4,9 @@ mod arguments;
 mod check;
 mod drives;
 mod format;
+mod format_hosts;
 mod health;
+mod hosts;
 mod init;
 mod members;
 mod network;
@@ -67,7 +69,10 @@ pub fn main() -> ExitCode {
         Command::Network(NetworkCommand::Scan) => scan::network(),
         Command::System(SystemCommand::Check { config }) => Ok(check::run(&arguments.system, &config)),
         Command::Support(SupportCommand::CollectLog(work)) => support::collect(&arguments.system, &work),
-        Command::Storage(StorageCommand::Format { force }) => format::run(&arguments.system, force),
+        Command::Storage(StorageCommand::Format { hosts: Some(ref hosts), .. }) => {
+            Ok(format_hosts::run(&hosts.0))
+        }
+        Command::Storage(StorageCommand::Format { force, .. }) => format::run(&arguments.system, force),
         Command::System(SystemCommand::Stop(ref engines)) if engines.ranks.is_empty() => {
             stop::machine(&arguments.system, engines.force)
         }

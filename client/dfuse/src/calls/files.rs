@@ -7,7 +7,7 @@ use daos_xstream::Env;
 use rustix::fs::OFlags;
 
 use crate::{
-    calls::{Call, access_times, attributes::on_file_or_successor, flags, locks},
+    calls::{Call, access_times, attributes::on_file_or_successor, flags, locks, past},
     errors::{EIO, EPERM, EROFS, ESTALE, Refused},
     fuse::abi::{FOPEN_NOFLUSH, FlushIn, OpenOut, feature},
     process::arguments::AccessTimes,
@@ -29,6 +29,10 @@ fn writes(flags: OFlags) -> bool {
 
 pub async fn open(tree: &Tree, call: &Call) -> Outcome {
     match open_once(tree, call).await {
+        // The file was there, and its moment has expired.
+        Err(ESTALE) if tree.nodes.get(call.node()).is_ok_and(|entry| entry.view.epoch.is_some()) => {
+            Err(ESTALE)
+        }
         // A handle has no path that could be absent.
         Err(ESTALE)
             if Box::pin(callers::naming(tree.env.clock(), call.header().pid)).await != Naming::Path =>
@@ -45,6 +49,7 @@ async fn open_once(tree: &Tree, call: &Call) -> Outcome {
     if writes(flags) && entry.view.is_read_only {
         return Err(EROFS);
     }
+    past::check_owner(tree, call, &entry).await?;
     let open = async || {
         let node = entry.node();
         fs.open(&node).await.map(|seen| (node, seen))

@@ -7,7 +7,7 @@ use linux_raw_sys::{general as linux, ioctl};
 use zerocopy::IntoBytes;
 
 use crate::{
-    calls::Call,
+    calls::{Call, undo},
     errors::{ENOTTY, EOPNOTSUPP, EPERM, Refused, stale_if_gone},
     fuse::abi::{IoctlIn, IoctlOut},
     state::{
@@ -78,6 +78,9 @@ pub async fn ioctl(tree: &Tree, call: &Call) -> Outcome {
             }
             let kept = get(tree, call).await? & linux::FS_DIRSYNC_FL;
             set(tree, call, kept | given().map(|(flag, _)| flag).sum::<u32>()).await.map(|()| Vec::new())?
+        }
+        daos_xstream_local::mounts::COMMAND => {
+            Box::pin(undo::answer(tree, call, asked.handle, arguments.bytes(asked.in_size)?)).await?
         }
         _ => return Err(ENOTTY),
     };

@@ -23,6 +23,7 @@ use crate::{
         },
         listing::{Listing, OWN_NAMES, Window},
         nodes::{Entry, ROOT, SNAPSHOTS, ino_of},
+        session::Past,
         tree::Tree,
     },
 };
@@ -72,7 +73,11 @@ impl Page {
 pub async fn open(tree: &Tree, call: &Call) -> Outcome {
     let handle = tree.listings.insert(match call.node() {
         SNAPSHOTS => Listing::Snapshots(Box::pin(past::list(tree)).await?),
-        number => Listing::Folder(tree.nodes.get(number)?, RefCell::new(Window::beginning())),
+        number => {
+            let folder = tree.nodes.get(number)?;
+            past::check_owner(tree, call, &folder).await?;
+            Listing::Folder(folder, RefCell::new(Window::beginning()))
+        }
     });
     Ok(Reply { opened: Some(Opened::Folder(handle)), ..Reply::of(&OpenOut { handle, ..OpenOut::default() }) })
 }
@@ -166,7 +171,7 @@ async fn read_snapshots(tree: &Tree, snapshots: &[(Vec<u8>, Epoch)], from: u64, 
             return;
         }
         // It may have been destroyed meanwhile.
-        if let Ok((view, seen)) = past::root_of(tree, *epoch).await {
+        if let Ok((view, seen)) = past::root_of(tree, Past::Snapshot(*epoch)).await {
             let identity = (ino_of(&view, &seen.inode), Kind::Directory);
             page.add(offset, name, identity, || past::found(tree, &view, &seen));
         }

@@ -19,6 +19,7 @@ pub mod past;
 pub mod privileges;
 pub mod quotas;
 pub mod space;
+mod undo;
 pub mod xattrs;
 
 pub use call::Call;

@@ -9,7 +9,7 @@ use rustix::fs::RenameFlags;
 
 use crate::{
     calls::{Call, exports, flags, past, quotas},
-    errors::{EINVAL, ENOENT, EPERM, EROFS, EXDEV, Refused},
+    errors::{EINVAL, EPERM, EROFS, EXDEV, Refused},
     fuse::abi::{AttrOut, opcode},
     state::{
         answers::{
@@ -47,12 +47,7 @@ pub async fn lookup(tree: &Tree, call: &Call) -> Outcome {
 }
 
 async fn lookup_past(tree: &Tree, parent: u64, name: &[u8]) -> Outcome {
-    if parent != SNAPSHOTS {
-        return past::entry(tree).await;
-    }
-    let (_, epoch) = past::list(tree).await?.into_iter().find(|(known, _)| known == name).ok_or(ENOENT)?;
-    let (view, seen) = past::root_of(tree, epoch).await?;
-    Ok(Reply::entry(&past::found(tree, &view, &seen)))
+    if parent == SNAPSHOTS { past::lookup(tree, name).await } else { past::entry(tree).await }
 }
 
 pub async fn link(tree: &Tree, call: &Call) -> Outcome {

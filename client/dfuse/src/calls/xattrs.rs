@@ -13,7 +13,7 @@ use crate::{
     calls::{
         Call,
         attributes::on_file_or_successor,
-        flags,
+        flags, past,
         privileges::{CAPABILITY, SETGID},
         quotas,
     },
@@ -49,6 +49,13 @@ async fn stored(tree: &Tree, call: &Call) -> Result<ExtendedAttributes, Refused>
     on_file_or_successor(tree, call, &entry, async || entry.view.fs.xattrs(&entry.node()).await).await
 }
 
+async fn check_owner(tree: &Tree, call: &Call) -> Result<(), Refused> {
+    match tree.nodes.get(call.node()) {
+        Ok(entry) => past::check_owner(tree, call, &entry).await,
+        Err(_) => Ok(()),
+    }
+}
+
 /// A value of as many bytes as there is room for; without room, their number.
 fn answer(room: u32, value: Vec<u8>) -> Outcome {
     match room {
@@ -61,6 +68,10 @@ fn answer(room: u32, value: Vec<u8>) -> Outcome {
 pub async fn get(tree: &Tree, call: &Call) -> Outcome {
     let mut arguments = call.arguments();
     let ([room, _], name): ([u32; 2], _) = (arguments.take()?, arguments.name()?);
+    // The kernel reads access lists to follow a path.
+    if !is_acl(name) {
+        check_owner(tree, call).await?;
+    }
     let value = match name {
         CONTAINER if call.node() == ROOT => {
             let session = tree.session();
@@ -86,6 +97,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
 /// The names, each with a zero byte behind it.
 pub async fn list(tree: &Tree, call: &Call) -> Outcome {
     let room = call.arguments().take()?;
+    check_owner(tree, call).await?;
     let names = stored(tree, call).await?.into_keys();
     let shown = names.filter(|name| name != STATE && (call.header().uid == 0 || !name.starts_with(TRUSTED)));
     answer(room, shown.flat_map(|name| name.into_iter().chain([0])).collect())

@@ -1,4 +1,4 @@
-//! The open container of a mount, and the file systems that it shows: the present one, and those of snapshots.
+//! The open container of a mount, and the file systems that it shows: the present one, and those of snapshots and moments.
 
 use std::{
     cell::RefCell,
@@ -27,7 +27,7 @@ use crate::{
         arguments::{Moment, Mount},
         homes,
     },
-    state::space::Meter,
+    state::{settled::Settled, space::Meter},
 };
 
 pub type FileSystem = mount::Mount<ClientEnv>;
@@ -41,7 +41,15 @@ pub struct Session {
     pub watch: Watch<ClientEnv>,
     /// What the root shows.
     pub top: Rc<View>,
-    snapshots: RefCell<HashMap<Epoch, Weak<View>>>,
+    past: RefCell<HashMap<Past, Weak<View>>>,
+    pub settled: Settled,
+}
+
+/// What a folder in `.snapshots` shows. A snapshot and a moment of one epoch open to different users, so they share nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Past {
+    Snapshot(Epoch),
+    Moment(Epoch),
 }
 
 /// The files of the present, or of one epoch.
@@ -53,7 +61,9 @@ pub struct View {
     pub epoch: Option<Epoch>,
     /// The kernel sends changes all the same if the mount began as a writing one.
     pub is_read_only: bool,
-    /// Of a snapshot: the view of the root, whose handle it shares.
+    /// Its files open only to their owners.
+    pub is_moment: bool,
+    /// Of a snapshot or moment: the view of the root, whose handle it shares.
     top: Option<Rc<View>>,
 }
 
@@ -69,14 +79,25 @@ impl View {
     }
 
     /// `writer` has the settings of a mount that may change the files.
-    fn new(fs: Fs<Objects<ClientEnv>>, writer: Option<&Mount>, top: Option<Rc<View>>) -> Rc<Self> {
+    fn new(fs: Fs<Objects<ClientEnv>>, writer: Option<&Mount>, top: Option<(Rc<View>, Past)>) -> Rc<Self> {
         let epoch = fs.root().read_at();
         let options = MountOptions {
             write_back: writer.is_some_and(|mount| mount.writes_back),
             warn: Rc::new(|message| warn(&format!("dfuse: {message}"))),
         };
         let is_read_only = writer.is_none() || epoch.is_some();
-        Rc::new(Self { fs: FileSystem::new(fs.clone(), options), files: fs, epoch, is_read_only, top })
+        let (is_moment, top) = (matches!(top, Some((_, Past::Moment(_)))), top.map(|(top, _)| top));
+        Rc::new(Self {
+            fs: match &top {
+                Some(top) => top.fs.of_past(fs.clone()),
+                None => FileSystem::new(fs.clone(), options),
+            },
+            files: fs,
+            epoch,
+            is_read_only,
+            is_moment,
+            top,
+        })
     }
 }
 
@@ -142,7 +163,7 @@ impl Session {
         let (pool, watch) = (container.pool(), Watch::new(&fs));
         let meter = Rc::new(Meter::new(pool.clone(), container.clone()));
         let top = View::new(fs, writer, None);
-        Self { pool, container, meter, watch, top, snapshots: RefCell::default() }
+        Self { pool, container, meter, watch, top, past: RefCell::default(), settled: Settled::default() }
     }
 
     /// A view that shows nothing yet, for the stale nodes of another process.
@@ -154,17 +175,20 @@ impl Session {
         self.top.is_lost()
     }
 
-    /// The view of a snapshot. It lasts while the kernel knows one of its nodes.
-    pub async fn snapshot(&self, epoch: Epoch) -> Result<Rc<View>, DaosError> {
-        let known = || self.snapshots.borrow().get(&epoch).and_then(Weak::upgrade);
+    /// The view of a snapshot or moment. It lasts while the kernel knows one of its nodes.
+    pub async fn view_of(&self, past: Past) -> Result<Rc<View>, DaosError> {
+        let known = || self.past.borrow().get(&past).and_then(Weak::upgrade);
         if let Some(view) = known() {
             return Ok(view);
         }
+        let (Past::Snapshot(epoch) | Past::Moment(epoch)) = past;
         let fs = self.container.mount_at(epoch).await?;
-        let view = known().unwrap_or_else(|| View::new(fs, None, Some(self.top.clone())));
-        let mut snapshots = self.snapshots.borrow_mut();
-        snapshots.retain(|_, view| view.strong_count() > 0);
-        snapshots.insert(epoch, Rc::downgrade(&view));
+        let view = known().unwrap_or_else(|| View::new(fs, None, Some((self.top.clone(), past))));
+        let mut views = self.past.borrow_mut();
+        if views.len() == views.capacity() {
+            views.retain(|_, view| view.strong_count() > 0);
+        }
+        views.insert(past, Rc::downgrade(&view));
         Ok(view)
     }
 

@@ -37,6 +37,7 @@ pub(super) fn is_slow(order: &Order) -> bool {
         | Order::Settle { .. }
         | Order::Readable { .. }
         | Order::Age { .. }
+        | Order::Hollow { .. }
         | Order::Recount { .. }
         | Order::Quiesce { .. } => true,
         _ => false,

@@ -58,7 +58,7 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
         POOL_LIST | POOL_LOOKUP | POOL_QUERY | POOL_TIERS | POOL_VPOOLS | POOL_FAULT_DOMAINS
         | STORAGE_QUERY | CACHE_QUERY | MEMBERS | MEMBERS_REMOVED | EVENTS | NOTICES | FINDINGS
         | USER_LIST | NODE_LIST | QUOTA_LIST | BUDGET_QUERY | S3_USERS | TOP | PREPARE_STOP
-        | CHECK_FEATURE_LEVEL => false,
+        | CHECK_FEATURE_LEVEL | MACHINES => false,
         POOL_PROPERTIES => ask.body::<PoolPropertiesRequest>()?.change.is_some(),
         ALL_PROPERTIES => ask.body::<PropertiesRequest>()?.change.is_some(),
         SET_REPLICAS => ask.body::<SetReplicas>()?.ranks.is_some(),
@@ -107,7 +107,7 @@ fn kind_in_container<E: Env>(ask: &Ask<E>) -> Result<Option<Kind>, Refusal> {
     Ok(match ask.procedure {
         OPEN_LEVELLED | CLOSE | QUERY | INFO | LOOKUP | GET_ACL | ACL_TO_EDIT | ATTRIBUTES_GET
         | SNAPSHOT_LIST | SNAPSHOT_IDENTITY | COPY_GET_WHOLE | CLOCK_LOG | HANDLES_CLOSED | RECOUNT
-        | QUOTAS | ORIGIN => None,
+        | REACH | QUOTAS | ORIGIN => None,
         // These are steps of reading and writing data.
         EPOCH_QUERY | EPOCH_HOLD | EPOCH_SLIP | EPOCH_FLUSH | EPOCH_DISCARD | EPOCH_COMMIT | EPOCH_WAIT
         | SETTLE | LEVEL_MAKE | FORGET_NOTES | CREDIT => None,

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use daos_dsm::{access::Revocations, rpc::engine::FEATURE_LEVEL};
+use daos_dsm::{
+    access::Revocations,
+    rpc::{engine::FEATURE_LEVEL, machines::Description},
+};
 use daos_dsm_target::ScrubConfig;
 use daos_vos::MediaKind;
 use daos_xstream::Address;
@@ -19,6 +22,8 @@ pub struct ServiceConfig {
     pub storage: Uuid,
     /// Path of fault domains of this engine, such as `rack3/node17`.
     pub fault_domain: String,
+    /// What it tells administrators of its machine.
+    pub description: Option<Description>,
     /// Where heaps of pools live.
     pub media: MediaKind,
     /// Bytes that pools may take; 0 for no limit but the device's.
@@ -94,6 +99,7 @@ impl Default for ServiceConfig {
             rank: 0,
             storage: Uuid::nil(),
             fault_domain: "node0".to_owned(),
+            description: None,
             media: MediaKind::Wal,
             bytes: 0,
             memory_bytes: u64::MAX,

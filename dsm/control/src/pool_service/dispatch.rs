@@ -64,6 +64,7 @@ impl<E: Env> PoolService<E> {
             container::FORGET_NOTES => answer(&self.containers.forget_notes(ask).await?),
             container::CLOSE => answer(&self.handles.close_own(ask).await?),
             container::QUERY => answer(&self.queries.container(ask).await?),
+            container::REACH => answer(&self.cuts.reach(ask).await?),
             container::RECOUNT => answer(&self.surveyor.recount(ask).await?),
             container::EPOCH_COMMIT => answer(&self.epochs.commit(ask).await?),
             container::SNAPSHOT_LIST => answer(&self.epochs.snapshot_list(ask).await?),
@@ -100,6 +101,14 @@ impl<E: Env> PoolService<E> {
             Question::History { pool, container, keep_ms_max, now } => {
                 self.epochs.history_to_drop(pool, container, keep_ms_max, now).await.map(Advice::Aggregate)
             }
+            Question::Hollow { pool, container, now } => {
+                self.epochs.history_to_hollow(pool, container, now).await.map(Advice::Aggregate)
+            }
+            Question::Cut { pool, container, cut, cause } => {
+                let pool = self.pools.served().get(&pool).cloned().ok_or(Status::TRY_AGAIN)?;
+                self.cuts.note(&pool, container, cut, cause);
+                Ok(Advice::Granted)
+            }
             Question::Allowance { pool, container, asker } => {
                 let pool = self.pools.served().get(&pool).cloned().ok_or(Status::NOT_FOUND)?;
                 self.quotas.renew_allowances(&pool, container, asker, None).await.map_err(for_vpool)?;
@@ -129,6 +138,7 @@ impl<E: Env> PoolService<E> {
             Question::Map { .. }
             | Question::Report(_)
             | Question::Stop
+            | Question::Machine(_)
             | Question::Notice { .. }
             | Question::Batch { .. } => {
                 Err(Refusal::new(Status::INVALID, "only an engine of a system may ask this"))

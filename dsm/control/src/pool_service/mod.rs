@@ -13,6 +13,7 @@
 //! Surveyor     surveys.rs           questions about space to all vpools
 //! Handles      handles/             handles are opened, closed and evicted
 //! Epochs       epochs/              epochs, snapshots and their schedules
+//! Cuts         cuts.rs              history that has gone for lack of space
 //! Quotas       quotas/              quotas, allowances and loans
 //! Credits      credits/             room for what mounts have gathered
 //! Containers   containers/          containers are made, found and destroyed
@@ -45,6 +46,7 @@ pub(crate) mod command;
 mod config;
 mod containers;
 mod credits;
+mod cuts;
 mod dispatch;
 mod epochs;
 mod handles;
@@ -78,6 +80,7 @@ use budgets::Budgets;
 use command::Commands;
 use containers::Containers;
 use credits::{Credits, Recalls};
+use cuts::Cuts;
 use epochs::Epochs;
 use handles::Handles;
 use leadership::Leadership;
@@ -104,6 +107,7 @@ pub(crate) struct PoolService<E: Env> {
     pub surveyor: Rc<Surveyor<E>>,
     pub handles: Rc<Handles<E>>,
     pub epochs: Rc<Epochs<E>>,
+    pub cuts: Rc<Cuts<E>>,
     pub quotas: Rc<Quotas<E>>,
     pub credits: Rc<Credits<E>>,
     pub containers: Rc<Containers<E>>,
@@ -125,7 +129,9 @@ impl<E: Env> PoolService<E> {
         let surveyor = Surveyor::new(env, &pools, &admission);
         let handles = Handles::new(env, &leadership, &time, &pools, &admission, &recalls, &commands);
         let epochs = Epochs::new(env, &leadership, &time, &pools, &admission, &commands, &handles);
-        let quotas = Quotas::new(env, &leadership, &pools, &admission, &recalls, &budgets, &commands);
+        let cuts = Cuts::new(env, &time, &pools);
+        let quotas =
+            Quotas::new(env, &leadership, &pools, &admission, (&recalls, &cuts), &budgets, &commands);
         let credits = Credits::new(env, &leadership, &pools, &recalls, &commands, &handles, &quotas);
         let containers = Containers::new(env, &leadership, &time, &pools, &commands, &handles);
         let properties = Properties::new(&time, &pools, &admission, &recalls, &commands, &handles, &quotas);
@@ -142,6 +148,7 @@ impl<E: Env> PoolService<E> {
             surveyor,
             handles,
             epochs,
+            cuts,
             quotas,
             credits,
             containers,

@@ -226,7 +226,8 @@ fn answer_without(order: &Order) -> Option<Answer> {
         | Order::Settle { .. } => Some(Answer::Done),
         // Its client may be cut off with it, and come back with it.
         Order::InUse { .. } => Some(Answer::InUse(true)),
-        Order::EpochNow => Some(Answer::Epoch(Epoch::ZERO)),
+        Order::Hollow { .. } => Some(Answer::Hollowed(false)),
+        Order::EpochNow | Order::WholeFrom { .. } => Some(Answer::Epoch(Epoch::ZERO)),
         Order::PoolSpace { .. } => Some(Answer::Space(Space::default())),
         Order::ContainerSpace { .. } | Order::Recount { .. } => Some(Answer::Held(Held::default())),
         _ => None,
@@ -334,6 +335,11 @@ impl<E: Env> Targets<E> {
             sum.oldest = sum.oldest.max(held.oldest);
         }
         Ok(sum)
+    }
+
+    /// The epoch from which on no target has freed data of a container's past.
+    pub async fn whole_from(&self, pool: Uuid, container: Uuid) -> Result<Epoch, Refusal> {
+        self.latest(Order::WholeFrom { pool, container }).await
     }
 
     /// The newest epoch that any of these containers has ever held.

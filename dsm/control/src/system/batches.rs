@@ -45,7 +45,10 @@ fn refused(Refusal { status, message }: Refusal) -> Outcome {
 pub(super) async fn answer<E: Env>(service: &PoolService<E>, routines: Vec<Routine>) -> Advice {
     let advise =
         async |routine: Routine| match (service.advise(routine.clone().into()).await, routine.subject) {
-            (Ok(Advice::Aggregate(ranges)), Subject::History { after, .. }) => {
+            (
+                Ok(Advice::Aggregate(ranges)),
+                Subject::History { after, .. } | Subject::Hollow { after, .. },
+            ) => {
                 let wanted = ranges.into_iter().filter(|range| range.high > after);
                 Ok(Advice::Aggregate(wanted.take(Routine::RANGES_MAX).collect()))
             }

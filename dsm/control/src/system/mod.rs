@@ -246,6 +246,10 @@ impl<E: Env> System<E> {
                 race(system.service.leadership.over(), system.service.containers.finish_destroying()).await;
         });
         let system = self.clone();
+        scheduler.spawn(Class::Service, "tell cuts of history", async move {
+            let _ = race(system.service.leadership.over(), system.roster.chronicle.tell_cuts()).await;
+        });
+        let system = self.clone();
         scheduler.spawn(Class::Service, "watch clocks", async move {
             let _ = race(system.service.leadership.over(), system.clocks.watch()).await;
         });
@@ -281,6 +285,9 @@ impl<E: Env> System<E> {
             Question::Report(report) => self.steering.terms.hear_primary(report).map(|()| Advice::Granted),
             Question::Map { vpool, version } => {
                 self.steering.terms.send_map(vpool, version).await.map(|()| Advice::Granted)
+            }
+            Question::Machine(description) => {
+                self.roster.note_machine(asked.rank, description).await.map(|()| Advice::Granted)
             }
             Question::Stop => {
                 self.maintenance.let_stop(asked.rank, asked.life).await.map(|()| Advice::Granted)

@@ -13,7 +13,10 @@ use std::{
 
 use daos_dsm::{
     pool_map::{PoolMap, TargetId},
-    rpc::{engine::Successor as Asking, members::Event, node_keys::NodeEntry, users::UserEntry},
+    rpc::{
+        engine::Successor as Asking, machines::Machine, members::Event, node_keys::NodeEntry,
+        users::UserEntry,
+    },
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_rdb::{
@@ -51,6 +54,8 @@ pub(super) const STORAGES: &[u8] = b"s ";
 const WISH: &[u8] = b"w ";
 /// The same of the fault domains in which an engine has served last.
 const FAULT_DOMAIN: &[u8] = b"d ";
+/// The same of the machine on which an engine has run last.
+const MACHINE: &[u8] = b"machine ";
 /// The same of the bytes that an engine has last offered to pools.
 const OFFER: &[u8] = b"o ";
 /// The same of the incarnation of an engine that an administrator has stopped last.
@@ -461,6 +466,16 @@ impl<E: Env> Register<E> {
             true => Ok(()),
             false => self.note_of_rank(FAULT_DOMAIN, rank, &path),
         }
+    }
+
+    /// The machines that engines have described, by rank.
+    pub fn machines(&self) -> Result<BTreeMap<u32, Machine>, Refusal> {
+        self.by_rank(MACHINE)
+    }
+
+    /// Notes the machine of an engine. The session settles it.
+    pub fn note_machine(&self, machine: &Machine) -> Result<(), Refusal> {
+        self.note_of_rank(MACHINE, machine.rank, machine)
     }
 
     /// Bytes that an engine has last offered to pools; 0 for no limit.

@@ -85,6 +85,8 @@ pub struct Links<E: Env> {
     revocations: Revocations,
     /// The engine is stopping: it does not join any more.
     pub is_leaving: Cell<bool>,
+    /// That of the last grant; 0 before the first.
+    pub(super) feature_level: Cell<u32>,
     /// It was elected, and has found that its release does not fit the system.
     misfit: RefCell<Option<Refusal>>,
     /// Where the engines are that have asked this one for a lease while it had no services, by rank.
@@ -100,8 +102,6 @@ struct Lease {
     until: Option<Time>,
     /// Of the last grant.
     length: Duration,
-    /// Of the last grant, as the xstreams were told.
-    feature_level: Option<u32>,
     /// The engine has begun to serve, in this incarnation or an earlier one.
     serves: bool,
     time: TimeKeeper,
@@ -118,7 +118,7 @@ impl<E: Env> Links<E> {
         let is_leaving = Cell::new(false);
         let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
         let rank = config.rank;
-        let (misfit, seeking, gathered) = Default::default();
+        let (feature_level, misfit, seeking, gathered) = Default::default();
         let links = Rc::new(Self {
             env,
             endpoint,
@@ -126,6 +126,7 @@ impl<E: Env> Links<E> {
             rank,
             revocations,
             is_leaving,
+            feature_level,
             misfit,
             seeking,
             gathered,
@@ -210,6 +211,7 @@ impl<E: Env> Links<E> {
         let desk = Desk::open(&self.endpoint, Some(self.engines()));
         let join = Join { life: new_uuid(&self.env), ..describe(&self.env, &config).await? };
         Reach::new(&self.env, self.rank, None).own().tell(Order::Live { life: join.life }).await?;
+        let description = config.description.clone();
         let keeper = Keeper::start(self, &self.endpoint, config, desk, &join).await?;
         let (decided, outcome) = (Rc::new(Notify::new()), Rc::new(RefCell::new(Ok(()))));
         let (links, told, result) = (self.clone(), decided.clone(), outcome.clone());
@@ -219,7 +221,13 @@ impl<E: Env> Links<E> {
             told.notify_one();
         });
         decided.notified().await;
-        outcome.replace(Ok(()))
+        outcome.replace(Ok(()))?;
+        if let Some(description) = description {
+            let links = self.clone();
+            let describe = async move { links.describe_machine(description).await };
+            self.env.scheduler().spawn(Class::Service, "describe the machine", describe);
+        }
+        Ok(())
     }
 
     /// Has the services whenever the replica of this engine leads.
@@ -288,7 +296,6 @@ impl<E: Env> Links<E> {
             join,
             until: None,
             length: LEASE,
-            feature_level: None,
             serves: false,
             time: TimeKeeper::default(),
             late_grants: 0,
@@ -337,7 +344,7 @@ impl<E: Env> Links<E> {
             let pause = match joined.and_then(|grant| Ok((granted_level(&grant)?, grant))) {
                 Ok((feature_level, Grant { joined, lease_seconds, .. })) => {
                     let Joined { epoch_us, held_us, revocations, has_to_stop } = joined;
-                    if lease.feature_level.replace(feature_level) != Some(feature_level) {
+                    if self.feature_level.replace(feature_level) != feature_level {
                         own.tell(Order::FeatureLevel(feature_level)).await?;
                     }
                     lease.length = lease_seconds.map_or(LEASE, Duration::from_secs);

@@ -91,7 +91,7 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
         }
         "members_rebuild" => encode(&MembersRebuild { identity, wish: Rebuild::Drain(ranks) }),
         "members_stop" => encode(&MembersStop { identity, ranks, force: false }),
-        "events" | "notices" | "findings" | "members_removed" | "s3_users" | "node_list" => {
+        "events" | "notices" | "findings" | "members_removed" | "machines" | "s3_users" | "node_list" => {
             encode(&EventsRequest { identity, after: None })
         }
         "all_properties" => encode(&PropertiesRequest { identity, change: None }),

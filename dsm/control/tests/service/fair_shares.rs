@@ -191,10 +191,11 @@ fn a_longer_flood_of_metadata_does_not_delay_the_opens_of_another_user_more() {
         let alice = begin_metadata(&cluster, ALICE, processes, 64, false);
         let bob = begin_metadata(&cluster, BOB, 1, 1, true);
         measure(&cluster, &[&alice, &bob], Duration::ZERO, Duration::ZERO);
-        cluster.sim.run_until(Duration::from_secs(5), || bob.borrow().len() >= 2).expect("Bob is served");
-        p99(&bob)
+        cluster.sim.run_until(Duration::from_secs(5), || bob.borrow().len() >= 6).expect("Bob is served");
+        // The flood is still settling during the first open.
+        bob.take().into_iter().skip(1).max().expect("opens")
     };
-    let (short, long, planted) = (latency(None, 1), latency(None, 8), latency(Some(FIRST_COME), 8));
+    let (short, long, planted) = (latency(None, 1), latency(None, 16), latency(Some(FIRST_COME), 16));
     assert!(long < 2 * short && planted > 3 * short, "{short:?}, {long:?} and {planted:?}");
 }
 

@@ -20,6 +20,7 @@ mod hostile;
 mod idle_connections;
 mod limits;
 mod long_keys;
+mod machines;
 mod members;
 mod objects;
 mod once;

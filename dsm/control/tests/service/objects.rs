@@ -33,7 +33,7 @@ pub async fn keys(
     let (mut found, mut anchor) = (Vec::new(), Vec::new());
     loop {
         let visit = |entry: Enumerated<'_>| match entry {
-            Enumerated::Key(key) => found.push(key.to_vec()),
+            Enumerated::Key(key) | Enumerated::Punch(key, _) => found.push(key.to_vec()),
             Enumerated::Object(object) => found.push(object.to_string().into_bytes()),
             Enumerated::Extent { low, high, .. } => found.push(format!("{low}..{high}").into_bytes()),
         };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use daos_dsm::{
     access::{Acl, Capabilities},
-    client::{ContainerHandle, OpenOptions, PoolHandle},
+    client::{Caller, ClientConfig, ContainerHandle, OpenOptions, PoolHandle, Service},
     rpc::{
         control::ContainerProperties,
         credits::{CreditRequest, CreditVerb},
@@ -12,7 +12,7 @@ use daos_dsm::{
     },
 };
 use daos_dsm_base::handle_canaries::KEPT_ACCESS;
-use daos_xstream::{Clock, Env, rpc::Status};
+use daos_xstream::{Clock, Env, join_all, rpc::Status};
 use daos_xstream_sim::{Loss, Node, SimEnv};
 
 use crate::common::{Client, Cluster, label, name, put};
@@ -139,6 +139,27 @@ fn access_ends_with_a_change_of_either_list_or_of_the_owner() {
             assert_eq!(visit.can_write(), has_defect, "change {change}");
         }
     }
+}
+
+#[test]
+fn every_call_hears_why_its_handle_stays_closed() {
+    let visit = Visit::begin();
+    let handle = visit.cluster.run(&visit.guest, |client| async move {
+        let config = ClientConfig { resumes: true, ..client.caller.config().clone() };
+        let caller = Caller::new(client.caller.endpoint().clone(), config);
+        let pool = Service::new(caller, vec![client.address]).pool_connect(name("tank"), READ_WRITE).await;
+        pool.expect("connected").container_open(name("shared"), OpenOptions::WRITE).await.expect("opened")
+    });
+    visit.as_owner(async |client| set_container_list(&client, "").await);
+    visit.cluster.run(&visit.guest, |_| async move {
+        let io = handle.objects();
+        let mut outcomes = join_all((0..3).map(|_| put(&io, 0, EPOCH_NOW.0, "key", b"value"))).await;
+        outcomes.push(handle.snapshot_list().await.map(drop));
+        for outcome in outcomes {
+            let said = outcome.expect_err("closed").to_string();
+            assert!(said.contains("stays so") && said.contains("lacks permission"), "{said}");
+        }
+    });
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use daos_dsm::rpc::machines::Description;
 use daos_dsm::{
     access::{Capabilities, Identity, Revocations},
     client::{
@@ -37,6 +38,7 @@ pub struct Engines {
     pub up: Rc<Cell<u32>>,
     /// What each engine knows of revoked keys, since its last start.
     pub revocations: RefCell<Vec<Revocations>>,
+    is_described: bool,
 }
 
 impl Engines {
@@ -45,11 +47,19 @@ impl Engines {
     }
 
     pub fn with(seed: u64, config: Config) -> Self {
-        let sim = Simulation::new(seed, config);
+        Self::of(Simulation::new(seed, config), false)
+    }
+
+    /// Engines that tell their host names, `host0` and so on.
+    pub fn described(seed: u64) -> Self {
+        Self::of(Simulation::new(seed, Config::default()), true)
+    }
+
+    fn of(sim: Simulation, is_described: bool) -> Self {
         let engines: Vec<Node> = (0..ENGINES).map(|_| sim.add_node(CORES)).collect();
         engines.iter().for_each(Node::trust);
         let revocations = RefCell::new(vec![Revocations::default(); ENGINES]);
-        let system = Self { sim, engines, up: Rc::default(), revocations };
+        let system = Self { sim, engines, up: Rc::default(), revocations, is_described };
         (0..ENGINES).for_each(|rank| system.start(rank));
         system.wait_for(ENGINES as u32);
         system
@@ -62,7 +72,9 @@ impl Engines {
     /// Starts the engine of a rank with a storage of this name.
     pub fn start_with(&self, rank: usize, storage: uuid::Uuid) {
         let config = daos_sim_engine::member(&self.engines, rank, &ServiceConfig::default());
-        let config = ServiceConfig { storage, ..config };
+        let description = Description { host: format!("host{rank}"), version: "1.0".to_owned() };
+        let config =
+            ServiceConfig { storage, description: self.is_described.then_some(description), ..config };
         self.revocations.borrow_mut()[rank] = config.system.as_ref().expect("a member").revocations.clone();
         let up = self.up.clone();
         self.engines[rank].start(move |env| {

@@ -9,7 +9,10 @@
 //! * A handle that holds an epoch stays closed, because its uncommitted writes are gone.
 //! * A change is repeated under the new UUID only if no attempt under the old one can have been carried out.
 
-use std::{cell::Cell, rc::Rc};
+use std::{
+    cell::{Cell, OnceCell},
+    rc::Rc,
+};
 
 use daos_types::Epoch;
 use daos_xstream::{
@@ -37,6 +40,8 @@ pub(super) struct Resumption {
     mode: Option<OpenMode>,
     /// See [`Standing::evictions`]. `None`: the handle is never resumed.
     evictions: Cell<Option<u64>>,
+    /// Why the service has refused it for good. Every call hears that, not only the one that asked.
+    denial: OnceCell<DsmError>,
     blocks: Cell<u32>,
     turn: Rc<Semaphore>,
 }
@@ -49,6 +54,7 @@ impl Resumption {
             options: OpenOptions { hold: false, ..options },
             mode: mode.map(|mode| OpenMode { evicts: Evicts::None, ..mode }),
             evictions: Cell::new(standing.map(|standing| standing.evictions)),
+            denial: OnceCell::new(),
             blocks: Cell::new(0),
             turn: Semaphore::new(1),
         }
@@ -92,7 +98,7 @@ impl<E: Env> ContainerHandle<E> {
             return Ok(());
         }
         if !self.may_resume() || pool.is_disconnected() {
-            return Err(refusal);
+            return Err(resumption.denial.get().cloned().unwrap_or(refusal));
         }
         let terms = OpenTerms { mode: resumption.mode, resumes: resumption.evictions.get() };
         let why = match pool
@@ -112,14 +118,16 @@ impl<E: Env> ContainerHandle<E> {
             Err(error @ DsmError::TimedOut { .. }) => return Err(error),
             Err(why) => why,
         };
-        if matches!(why.status(), Status::NOT_PERMITTED | Status::ACCESS_DENIED | Status::NOT_FOUND) {
-            resumption.evictions.take();
-        }
         // The status stays: a container that is gone must not pass for a file that is absent.
-        Err(DsmError::Refused {
+        let error = DsmError::Refused {
             status: Status::BAD_HANDLE,
             message: format!("the handle was closed, and stays so ({why})"),
-        })
+        };
+        if matches!(why.status(), Status::NOT_PERMITTED | Status::ACCESS_DENIED | Status::NOT_FOUND) {
+            resumption.evictions.take();
+            resumption.denial.get_or_init(|| error.clone());
+        }
+        Err(error)
     }
 
     async fn open_again(&self, pool_handle: Uuid, terms: OpenTerms) -> Result<Uuid, DsmError> {

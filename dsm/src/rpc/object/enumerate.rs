@@ -35,14 +35,17 @@ pub enum EnumerateKind {
     Akeys,
     /// Written extents of an array, or of an akey of a document.
     Extents,
+    /// The last punches of a document's distribution keys, or of the one that is named. All of one key come in one page.
+    Punches,
 }
 
-const KINDS: [EnumerateKind; 5] = [
+const KINDS: [EnumerateKind; 6] = [
     EnumerateKind::Objects,
     EnumerateKind::Keys,
     EnumerateKind::Dkeys,
     EnumerateKind::Akeys,
     EnumerateKind::Extents,
+    EnumerateKind::Punches,
 ];
 
 /// The fixed part of an enumeration.
@@ -136,11 +139,11 @@ impl<'a> Enumerate<'a> {
         let fits = match kind {
             EnumerateKind::Objects => true,
             EnumerateKind::Keys => object_type == Some(ObjectType::KeyValue),
-            EnumerateKind::Dkeys | EnumerateKind::Akeys => document,
+            EnumerateKind::Dkeys | EnumerateKind::Akeys | EnumerateKind::Punches => document,
             EnumerateKind::Extents => document || object_type == Some(ObjectType::Array),
         };
         let keys_fit = match kind {
-            EnumerateKind::Akeys => akey.is_empty(),
+            EnumerateKind::Akeys | EnumerateKind::Punches => akey.is_empty(),
             EnumerateKind::Extents => document || dkey.is_empty() && akey.is_empty(),
             _ => dkey.is_empty() && akey.is_empty(),
         };
@@ -211,13 +214,15 @@ pub enum Enumerated<'a> {
         /// Whether it is a punch.
         punched: bool,
     },
+    /// A distribution key was punched in this epoch.
+    Punch(&'a [u8], Epoch),
 }
 
 impl Enumerated<'_> {
     /// Bytes that the entry takes in a reply.
     pub fn encoded_bytes(&self) -> usize {
         let variable = match self {
-            Self::Key(key) => key.len(),
+            Self::Key(key) | Self::Punch(key, _) => key.len(),
             Self::Object(_) => 24,
             Self::Extent { .. } => 1,
         };
@@ -236,6 +241,10 @@ impl Enumerated<'_> {
         match *self {
             Self::Key(key) => {
                 body.extend_from_slice(entry(key.len(), 0, 0, Epoch::ZERO).as_bytes());
+                body.extend_from_slice(key);
+            }
+            Self::Punch(key, epoch) => {
+                body.extend_from_slice(entry(key.len(), 0, 0, epoch).as_bytes());
                 body.extend_from_slice(key);
             }
             Self::Object(object) => {
@@ -268,6 +277,8 @@ pub fn parse_enumerated<'a>(
         rest = after;
         visit(match kind {
             EnumerateKind::Keys | EnumerateKind::Dkeys | EnumerateKind::Akeys => Enumerated::Key(bytes),
+            EnumerateKind::Punches if entry.epoch == 0 => return Err(Malformed("a punch has no epoch")),
+            EnumerateKind::Punches => Enumerated::Punch(bytes, Epoch(entry.epoch.get())),
             EnumerateKind::Objects => {
                 let [high, middle, low] =
                     <[U64; 3]>::read_from_bytes(bytes).map_err(|_| Malformed("an object ID is none"))?;

@@ -10,7 +10,9 @@ use crate::{
     rpc::{
         allowances::Cost,
         credits::Draw,
+        cuts::{Cut, CutCause},
         hosting::{PrimaryReport, VpoolName},
+        machines::Description,
     },
 };
 
@@ -32,7 +34,7 @@ pub enum Question {
         pool: Uuid,
         /// The container.
         container: Uuid,
-        /// The target is short of space: keep no more than this, in milliseconds, where the container's property allows.
+        /// The milliseconds that the asker would keep at most. With 0 it hears of all that may go, and chooses among that.
         keep_ms_max: u64,
         /// Which epoch it is for the target: it has to be able to write in that one.
         now: Epoch,
@@ -123,6 +125,28 @@ pub enum Question {
         /// Somebody waits for the round. Otherwise the engine sends the questions of all its vpools together.
         is_urgent: bool,
     },
+    /// In which ranges may dead files lose their data? The answer is that of [`Question::History`] for no time, or has no range.
+    Hollow {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+        /// The epoch of the target.
+        now: Epoch,
+    },
+    /// Take note of history that has gone before its time.
+    Cut {
+        /// The pool.
+        pool: Uuid,
+        /// The container.
+        container: Uuid,
+        /// What has gone.
+        cut: Cut,
+        /// Why.
+        cause: CutCause,
+    },
+    /// Store on which machine this engine runs.
+    Machine(Description),
 }
 
 /// A question that a vpool asks again and again, about each container that has changed.
@@ -150,6 +174,13 @@ pub enum Subject {
     },
     /// See [`Question::Closed`].
     Closed(Vec<Uuid>),
+    /// See [`Question::Hollow`]. The fields are those of [`Subject::History`].
+    Hollow {
+        /// The epoch of the target.
+        now: Epoch,
+        /// Only ranges that end after this epoch are wanted.
+        after: Epoch,
+    },
 }
 
 impl Routine {
@@ -162,6 +193,7 @@ impl From<Routine> for Question {
         match subject {
             Subject::History { keep_ms_max, now, .. } => Self::History { pool, container, keep_ms_max, now },
             Subject::Closed(handles) => Self::Closed { pool, container, handles },
+            Subject::Hollow { now, .. } => Self::Hollow { pool, container, now },
         }
     }
 }

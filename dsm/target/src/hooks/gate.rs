@@ -189,7 +189,7 @@ impl<E: Env> GateHost<E> {
                 put_own(tx, records(), oldest, handle.as_bytes(), value.as_deref())
             })?)
         };
-        let ((), sealed) = target.retries.with_room(&vpool, self.pool, put).await?;
+        let ((), sealed) = target.retries.with_room(&vpool, (self.pool, container), put).await?;
         Ok(vpool.persisted(sealed).await.map(drop)?)
     }
 

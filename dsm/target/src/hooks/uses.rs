@@ -265,7 +265,7 @@ impl<E: Env> UseHost<E> {
         pool: Uuid,
         work: &dyn Fn() -> Result<(), Failed>,
     ) -> Result<(), Refusal> {
-        self.retries.with_room(vpool, pool, work).await
+        self.retries.with_room(vpool, (pool, None), work).await
     }
 
     /// The width of an array whose first shard is at `ordinal`. `None`: it was lost, alone or with its vpool.

@@ -181,7 +181,7 @@ impl<E: Env> ObjectService<E> {
                                 service.store(&handle, &request, bytes()).await?
                             }
                             // If the block tier does not take it, the arena has room.
-                            true => update::store_large(vpool, &request, bytes(), async || false)
+                            true => update::store_large(vpool, &request, bytes(), async || Ok(false))
                                 .await
                                 .unwrap_or_default(),
                             false => Pulled::default(),
@@ -268,9 +268,9 @@ impl<E: Env> ObjectService<E> {
         request: &ObjectRequest<'_>,
         data: IoBuffer,
     ) -> Result<Pulled, Refusal> {
-        let patience = Patience::default();
+        let patience = Patience::of(handle.container_uuid());
         let room = async || self.target.aging.make_room(handle.pool, &patience).await;
-        Ok(update::store_large(handle.container.pool(), request, data, room).await?)
+        update::store_large(handle.container.pool(), request, data, room).await
     }
 }
 
@@ -291,7 +291,7 @@ async fn change_with_room<E: Env>(
     making: Option<&super::staging::Making<'_>>,
 ) -> Result<(), Refusal> {
     let vpool = handle.container.pool();
-    let (writer, patience) = (writer_of(handle, request, responder), Patience::default());
+    let (writer, patience) = (writer_of(handle, request, responder), Patience::of(handle.container_uuid()));
     let keys = held_by(handle, procedure, request);
     loop {
         vpool.turn().await;

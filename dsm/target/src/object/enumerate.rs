@@ -83,6 +83,12 @@ fn list<E: Env>(
         EnumerateKind::Akeys => container.enumerate_akeys(object, dkey, epoch, anchor, limit, |key| {
             visit(Enumerated::Key(key));
         }),
+        EnumerateKind::Punches => {
+            let only = (!dkey.is_empty()).then_some(dkey);
+            container.enumerate_punches((object, only), epoch, anchor, limit, |key, epochs| {
+                epochs.iter().for_each(|epoch| visit(Enumerated::Punch(key, *epoch)));
+            })
+        }
         EnumerateKind::Extents => {
             let document = object.object_type() == ObjectType::Document;
             let keys = document.then_some((dkey, request.akey));

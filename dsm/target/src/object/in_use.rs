@@ -67,7 +67,7 @@ impl<E: Env> ObjectService<E> {
                 let (service, handle) = (self.clone(), handle.clone());
                 self.env.scheduler().spawn(Class::Foreground, "wait for room", async move {
                     let (target, vpool, patience) =
-                        (&service.target, handle.container.pool(), Patience::default());
+                        (&service.target, handle.container.pool(), Patience::of(handle.container_uuid()));
                     let refusal = loop {
                         handle.transactions.holds.wait_as(&service.env, &responder, &keys(&uses)).await;
                         let changed = vpool.paged(|| {

@@ -34,10 +34,10 @@ impl<E: Env> Retries<E> {
     pub async fn with_room<R>(
         &self,
         vpool: &Pool<E>,
-        pool: Uuid,
+        (pool, container): (Uuid, impl Into<Option<Uuid>>),
         mut work: impl FnMut() -> Result<R, Failed>,
     ) -> Result<R, Refusal> {
-        let patience = Patience::default();
+        let patience = Patience::of(container);
         loop {
             match vpool.paged(&mut work).await {
                 Ok(done) => return Ok(done),
@@ -55,7 +55,7 @@ impl<E: Env> Retries<E> {
     ) -> Result<(), Refusal> {
         match failed {
             Failed::Store(Error::LogFull) => Ok(vpool.log_space().await?),
-            Failed::Store(error @ Error::NoSpace(_)) => match self.aging.make_room(pool, patience).await {
+            Failed::Store(error @ Error::NoSpace(_)) => match self.aging.make_room(pool, patience).await? {
                 true => Ok(()),
                 false => Err(error.into()),
             },

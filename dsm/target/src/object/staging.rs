@@ -193,7 +193,7 @@ impl<E: Env> ObjectService<E> {
             ));
         }
         let _taken = handle.margin.taken(request.room());
-        let data = update::store_large(vpool, &request, buffer, async || false).await?;
+        let data = update::store_large(vpool, &request, buffer, async || Ok(false)).await?;
         if data.bytes.is_some() {
             return Err(unfit());
         }

@@ -143,8 +143,9 @@ impl<E: Env> ObjectService<E> {
         let vpool = handle.container.pool();
         let keys: Vec<HoldKey> =
             parts.iter().flat_map(|part| keys_held(handle.container_uuid(), part)).collect();
-        let stored = self.target.executor.store_long(vpool, handle.pool, &parts).await?;
-        let patience = Patience::default();
+        let stored =
+            self.target.executor.store_long(vpool, (handle.pool, handle.container_uuid()), &parts).await?;
+        let patience = Patience::of(handle.container_uuid());
         loop {
             vpool.turn().await;
             handle.transactions.holds.wait_as(&self.env, responder, &keys).await;

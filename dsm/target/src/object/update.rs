@@ -130,8 +130,8 @@ pub async fn store_large<E: Env>(
     vpool: &Pool<E>,
     request: &ObjectRequest<'_>,
     buffer: IoBuffer,
-    room: impl AsyncFn() -> bool,
-) -> Result<Pulled, Error> {
+    room: impl AsyncFn() -> Result<bool, Refusal>,
+) -> Result<Pulled, Refusal> {
     if vpool.usage()?.block_bytes == 0 || !request.records().any(|record| is_large(request, &record)) {
         return Ok(Pulled { bytes: Some(buffer), stored: Vec::new() });
     }
@@ -168,7 +168,7 @@ pub async fn store_large<E: Env>(
                 result => result.map(|whole| SmallVec::from([whole])),
             };
             match result {
-                Err(Error::NoSpace(_)) if room().await => whole = back,
+                Err(Error::NoSpace(_)) if room().await? => whole = back,
                 done => break done?,
             }
         };

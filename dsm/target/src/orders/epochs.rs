@@ -66,10 +66,10 @@ impl<E: Env> Target<E> {
         self.flush(pool).await
     }
 
-    pub(super) async fn await_aging(
+    pub(super) async fn await_aging<T>(
         &self,
-        aged: impl Future<Output = Result<(), Refusal>>,
-    ) -> Result<(), Refusal> {
+        aged: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
         let clock = self.env.clock();
         let late = |_| Refusal::new(Status::TRY_AGAIN, "history is still being aggregated");
         let aged = async {
@@ -105,7 +105,23 @@ impl<E: Env> Target<E> {
         if !self.env.planted(Bug::HastySnapshot) {
             self.await_aging(self.aging.follow_advice(pool, container)).await?;
         }
-        self.check_readable(pool, container, epoch)
+        self.check_readable(pool, container, epoch)?;
+        let whole_from = self.whole_from(pool, container)?;
+        if epoch < whole_from {
+            let text = format!(
+                "large files of epoch {epoch} were dropped for lack of space: the oldest whole epoch is {whole_from}"
+            );
+            return Err(Refusal::new(Status::EPOCH_GONE, text));
+        }
+        Ok(())
+    }
+
+    /// From this epoch on no data of a container was dropped.
+    pub(super) fn whole_from(&self, pool: Uuid, container: Uuid) -> Result<Epoch, Refusal> {
+        match self.pools.vpool(pool)?.container_open(container) {
+            Err(Error::NotFound(_)) => Ok(Epoch::ZERO),
+            store => Ok(store?.whole_from()?),
+        }
     }
 
     fn check_readable(&self, pool: Uuid, container: Uuid, epoch: Epoch) -> Result<(), Refusal> {

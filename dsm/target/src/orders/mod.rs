@@ -84,7 +84,10 @@ impl<E: Env> Target<E> {
             Order::Mark { pool } => return self.report_mark(pool).await,
             Order::Scrub { pool } => Box::pin(self.scrubber.hasten(pool)).await,
 
-            Order::PoolSpace { pool } => return self.space(pool).map(Answer::Space),
+            Order::PoolSpace { pool } => {
+                Box::pin(self.aging.relieve(pool)).await;
+                return self.space(pool).map(Answer::Space);
+            }
             Order::ContainerSpace { pool, container } => {
                 return self.counting.held(pool, container).map(Answer::Held);
             }
@@ -107,6 +110,13 @@ impl<E: Env> Target<E> {
             Order::Readable { pool, container, epoch } => self.keep_readable(pool, container, epoch).await?,
             Order::HistoryChanged { pool, container } => self.aging.age_again(pool, container),
             Order::Age { pool, container } => self.await_aging(self.aging.age_now(pool, container)).await?,
+            Order::Hollow { pool, containers, rung, bytes } => {
+                let hollow = Box::pin(self.aging.hollow_for_quota(pool, &containers, rung, bytes));
+                return self.await_aging(hollow).await.map(Answer::Hollowed);
+            }
+            Order::WholeFrom { pool, container } => {
+                return self.whole_from(pool, container).map(Answer::Epoch);
+            }
 
             Order::ForgetNotes { pool, container } => self.uses.roll_back(pool, container).await?,
             Order::Discard { pool, container, cookie, range } => {

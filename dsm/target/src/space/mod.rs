@@ -8,7 +8,7 @@
 //! | [`margin`] | keeps room free for what mounts have gathered |
 //! | [`admission`] | admits a change under both |
 //! | [`accounts`] | counts how much of each container is history |
-//! | [`aging`] | aggregates history, and so gives space back |
+//! | [`aging`] | aggregates history, and chooses what goes early when space is short |
 //! | [`advised`] | knows which advice about history still counts |
 //! | [`rounds`] | times the rounds of counting and aging, and asks their questions in batches |
 

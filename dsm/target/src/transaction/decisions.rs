@@ -161,7 +161,9 @@ impl<E: Env> Decisions<E> {
             };
             Ok(is_new.then_some((place, sealed, turn)))
         };
-        let Some((place, sealed, turn)) = self.retries.with_room(vpool, handle.pool, decide).await? else {
+        let Some((place, sealed, turn)) =
+            self.retries.with_room(vpool, (handle.pool, handle.container_uuid()), decide).await?
+        else {
             return Ok(self.done_before(handle).await?);
         };
         let was_free = own.places.borrow_mut().insert(place);
@@ -239,7 +241,7 @@ impl<E: Env> Decisions<E> {
             let oldest = container.oldest_readable()?;
             Ok(container.reserved_transaction(|tx| put_own(tx, decisions(), oldest, place, None))?)
         };
-        let ((), sealed) = self.retries.with_room(container.pool(), pool, forget).await?;
+        let ((), sealed) = self.retries.with_room(container.pool(), (pool, container.uuid()), forget).await?;
         Ok(container.pool().persisted(sealed).await.map(drop)?)
     }
 
@@ -301,7 +303,7 @@ impl<E: Env> Decisions<E> {
             let oldest = container.oldest_readable()?;
             Ok(container.reserved_transaction(|tx| put_own(tx, decisions(), oldest, &place, Some(&bytes)))?)
         };
-        let ((), sealed) = self.retries.with_room(container.pool(), pool, put).await?;
+        let ((), sealed) = self.retries.with_room(container.pool(), (pool, container.uuid()), put).await?;
         let _ = container.pool().persisted(sealed).await?;
         let number = place[..].try_into().map(u32::from_be_bytes).unwrap_or_default();
         own.places.borrow_mut().insert(number);

@@ -173,8 +173,9 @@ fn may_use_reserve<E: Env>(vpool: &Pool<E>, parts: &[TransactPart<'_>]) -> Resul
     let made = parts.iter().filter(|part| {
         has(part, RecordKind::Free) && has(part, RecordKind::Value) && !has(part, RecordKind::Holds)
     });
-    let removed =
-        parts.iter().filter(|part| part.procedure == Procedure::Punch && part.request.has(flags::DKEY));
+    // A move takes the akeys of its entry, on the condition that they are there.
+    let takes_name = |part: &TransactPart<'_>| part.request.has(flags::DKEY) || has(part, RecordKind::Holds);
+    let removed = parts.iter().filter(|part| part.procedure == Procedure::Punch && takes_name(part));
     Ok(made.count() <= removed.count()
         || vpool.room_with_reserve()? >= vpool.reserve_bytes().midpoint(RESERVE_ROOM_BYTES))
 }
@@ -348,7 +349,7 @@ impl<E: Env> Executor<E> {
             handle.check_open().map_err(|(status, text)| Refusal::new(status, text))?;
             self.uses.store_writers(handle, parts)
         };
-        self.retries.with_room(vpool, handle.pool, store).await
+        self.retries.with_room(vpool, (handle.pool, handle.container_uuid()), store).await
     }
 
     /// Makes the parts of a transaction that are about this target. The keys are held.
@@ -361,14 +362,14 @@ impl<E: Env> Executor<E> {
     ) -> Result<(), Refusal> {
         let (here, vpool) = (self.siblings.ordinal(handle.pool), handle.container.pool());
         let own: Vec<TransactPart<'_>> = parts.iter().filter(|part| part.target == here).copied().collect();
-        let stored = self.store_long(vpool, handle.pool, &own).await?;
+        let stored = self.store_long(vpool, (handle.pool, handle.container_uuid()), &own).await?;
         let transact = || {
             // Time has passed since the client asked.
             check_awaited(&self.env, responder)?;
             check_permitted(handle, responder, Capabilities::WRITE)?;
             self.transact_here(handle, call, &own, &stored, true)
         };
-        let sealed = self.retries.with_room(vpool, handle.pool, transact).await?;
+        let sealed = self.retries.with_room(vpool, (handle.pool, handle.container_uuid()), transact).await?;
         Ok(vpool.persisted(sealed).await.map(drop)?)
     }
 
@@ -416,7 +417,7 @@ impl<E: Env> Executor<E> {
                 "a part of a transaction that is too large for the log",
             ));
         }
-        let patience = Patience::default();
+        let patience = Patience::of(share.container);
         let changes = parts.iter().any(TransactPart::changes);
         if let Some(error) = vpool.failure().filter(|_| changes && (!removes(&parts) || vpool.is_blocked())) {
             return Err(error.into());
@@ -425,7 +426,7 @@ impl<E: Env> Executor<E> {
             if may_use_reserve(&vpool, &parts)? && fits_reserve(&vpool, share.parts.len())? {
                 break;
             }
-            if !self.aging.make_room(share.pool, &patience).await {
+            if !self.aging.make_room(share.pool, &patience).await? {
                 return Err(vpool
                     .name_full_space(Error::NoSpace("memory tier (names and small values)"))
                     .into());
@@ -443,7 +444,7 @@ impl<E: Env> Executor<E> {
                 _ => Ok(()),
             }
         };
-        self.retries.with_room(&vpool, share.pool, rehearse).await?;
+        self.retries.with_room(&vpool, (share.pool, share.container), rehearse).await?;
         let for_notes = self.uses.reserve((share.pool, share.container), &parts)?;
         own.holds.reserve(share.transaction, Some(Box::new((for_notes, taken))));
         let rests =
@@ -480,13 +481,13 @@ impl<E: Env> Executor<E> {
     pub async fn store_long(
         &self,
         vpool: &Pool<E>,
-        pool: Uuid,
+        (pool, container): (Uuid, Uuid),
         parts: &[TransactPart<'_>],
     ) -> Result<Vec<Pulled>, Refusal> {
         if !parts.iter().any(|part| is_long(vpool, part)) {
             return Ok(Vec::new());
         }
-        let patience = Patience::default();
+        let patience = Patience::of(container);
         let room = async || self.aging.make_room(pool, &patience).await;
         let mut stored = Vec::with_capacity(parts.len());
         for part in parts {
@@ -581,7 +582,7 @@ impl<E: Env> Executor<E> {
         let parts = parse_parts(&share.parts)?;
         let vpool = self.pools.vpool(share.pool)?;
         let container = vpool.paged(|| self.pools.open_or_make(&vpool, share)).await?;
-        let stored = match self.store_long(&vpool, share.pool, &parts).await {
+        let stored = match self.store_long(&vpool, (share.pool, share.container), &parts).await {
             // It was rehearsed without the block tier.
             Err(refusal) if matches!(refusal.status, Status::NO_SPACE | Status::TRY_AGAIN) => Vec::new(),
             stored => stored?,
@@ -611,7 +612,7 @@ impl<E: Env> Executor<E> {
                 made => Ok(made?),
             }
         };
-        let ((), sealed) = self.retries.with_room(&vpool, share.pool, make).await?;
+        let ((), sealed) = self.retries.with_room(&vpool, (share.pool, share.container), make).await?;
         if let Some(pool) = self.pools.open.borrow().get(&share.pool) {
             settle((&pool.settling, &pool.transactions), share.container, &parts, sealed, self.env.clock());
         }

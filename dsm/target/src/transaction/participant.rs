@@ -231,7 +231,7 @@ impl<E: Env> Participant<E> {
             let key = share.transaction.as_bytes();
             Ok(container.reserved_transaction(|tx| put_own(tx, promises(), oldest, key, value))?)
         };
-        let ((), sealed) = self.retries.with_room(&vpool, share.pool, put).await?;
+        let ((), sealed) = self.retries.with_room(&vpool, (share.pool, share.container), put).await?;
         Ok(vpool.persisted(sealed).await.map(drop)?)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use daos::OpenOptions;
+use daos::{OpenOptions, copy::Undelete, history::Removals};
 use daos_dsp::{Changes, Edit, File, Kind, NewEntry, Opened, SetAttributes};
 use daos_dsr::client::{Anchor, Container};
 use daos_xstream::IoBuffer;
@@ -178,4 +178,32 @@ pub(super) async fn count_containers(
         Ok(container.quotas().await.map(drop)?)
     };
     meter.row("container: statfs", statfs).await
+}
+
+/// The calls of `daos filesystem removed` and `restore`, for one removed file of a folder with three.
+pub(super) async fn count_undo(meter: &Meter, container: &daos::Container<SimEnv>) -> Done {
+    let files = container.mount().await?;
+    let top = files.mkdir("/undo", attributes()).await?;
+    for call in 0..CALLS {
+        let folder = top.mkdir(&name("folder", call), attributes()).await?;
+        for file in 0..3 {
+            write_whole(&folder, &name("file", file), TINY_BYTES).await?;
+        }
+        container.settle(None).await?;
+        folder.unlink(&name("file", 0)).await?;
+    }
+    let search = async |call| Removals::search(&files, format!("/undo/folder-{call}").as_bytes(), true).await;
+    let list = async |call| {
+        let removals = search(call).await?;
+        assert_eq!(removals.losses(removals.bursts()[0]).await?[0].count, 1, "removals");
+        Ok(())
+    };
+    meter.row("undo: list a folder's removal", list).await?;
+    let restore = async |call| {
+        let removals = search(call).await?;
+        let undelete = Undelete::new(container, removals.missing(removals.bursts()[0], false).await?).await?;
+        assert_eq!(undelete.run(|_| {}).await?.files, 1, "restored files");
+        Ok(())
+    };
+    meter.row("undo: restore a folder's file", restore).await
 }

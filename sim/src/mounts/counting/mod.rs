@@ -70,6 +70,7 @@ pub fn measure(vpools: u32, file_class: ObjectClass) -> Done<Vec<Row>> {
             let files = open_everywhere(&pool).await?.mount().await?;
             Box::pin(mount::count(&meter, files, &other, write_back)).await?;
         }
+        Box::pin(library::count_undo(&meter, &ours)).await?;
         Ok(meter.rows())
     })?
 }

@@ -377,7 +377,7 @@ impl Rogue {
             (module::OBJECT, object_procedure::ENUMERATE) => {
                 let note = |entry| match entry {
                     Enumerated::Object(object) => memory.objects.add(object),
-                    Enumerated::Key(key) => memory.keys.add(key.to_vec()),
+                    Enumerated::Key(key) | Enumerated::Punch(key, _) => memory.keys.add(key.to_vec()),
                     Enumerated::Extent { epoch, .. } => memory.numbers.add(epoch.0),
                 };
                 let _ = parse_enumerated(EnumerateKind::Objects, reply, note)

@@ -320,14 +320,14 @@ pub(super) fn query(draft: &mut Draft<'_>) -> Vec<u8> {
 }
 
 pub(super) fn enumerate(draft: &mut Draft<'_>) -> Vec<u8> {
-    use EnumerateKind::{Akeys, Dkeys, Extents, Keys, Objects};
+    use EnumerateKind::{Akeys, Dkeys, Extents, Keys, Objects, Punches};
     let (memory, mut body) = (draft.memory, Vec::new());
     let object = memory.object();
     let kind = match object.object_type() {
         _ if memory.one_in(4) => Objects,
         ObjectType::KeyValue => Keys,
         ObjectType::Array => Extents,
-        ObjectType::Document => memory.pick(&[Dkeys, Dkeys, Akeys, Extents]),
+        ObjectType::Document => memory.pick(&[Dkeys, Dkeys, Akeys, Extents, Punches]),
     };
     let key_for = |kinds: &[_]| if kinds.contains(&kind) { dkey_in(memory, object) } else { Vec::new() };
     let anchor = match memory.below(6) {

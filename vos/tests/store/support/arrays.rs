@@ -47,6 +47,17 @@ pub async fn read_array<E: Env>(
     length: u64,
     epoch: u64,
 ) -> Vec<u8> {
+    try_read_array(pool, container, id, length, epoch).await.expect("a read")
+}
+
+/// The same, where it may fail.
+pub async fn try_read_array<E: Env>(
+    pool: &Pool<E>,
+    container: &Container<E>,
+    id: ObjectId,
+    length: u64,
+    epoch: u64,
+) -> Result<Vec<u8>, Error> {
     let mut bytes = vec![0; length as usize];
     let mut loads = Vec::new();
     let read = container.fetch_array(id, None, 0..length, Epoch(epoch), |piece| {
@@ -59,10 +70,10 @@ pub async fn read_array<E: Env>(
             }
         }
     });
-    read.expect("a read");
+    read?;
     for (start, place) in loads {
-        let data = pool.load(&place).await.expect("a load");
+        let data = pool.load(&place).await?;
         bytes[start..start + data.as_slice().len()].copy_from_slice(data.as_slice());
     }
-    bytes
+    Ok(bytes)
 }

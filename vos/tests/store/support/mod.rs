@@ -5,6 +5,7 @@
 pub mod arrays;
 pub mod driver;
 pub mod far_sample;
+pub mod hollow_sample;
 pub mod image;
 pub mod paged;
 pub mod pool;

@@ -123,6 +123,26 @@ fn a_damaged_table_is_no_old_one() {
 }
 
 #[test]
+fn a_damaged_table_is_no_old_one_if_a_crash_has_taken_its_last_mark() {
+    for frame in 0..3 {
+        let (engine, paths) = two_files();
+        engine.await_pulse();
+        let mut mark = vec![0; BLOCK as usize];
+        engine.drives[1].state().read(2 * BLOCK, &mut mark).unwrap();
+        engine.run(async |env| {
+            let new = OpenOptions { create_new: true, size: BLOCK, ..OpenOptions::default() };
+            env.media().open("pools/late", new).await.unwrap().flush().await.unwrap();
+        });
+        engine.drives[1].state().overwrite(2 * BLOCK, &mark);
+        for area in [1, 3] {
+            engine.drives[1].state().overwrite(area * CLUSTER_BYTES + frame * BLOCK, block(1).as_slice());
+        }
+        engine.restart().unwrap();
+        assert_eq!(engine.first_byte(paths[1]), Ok(7), "frame {frame}");
+    }
+}
+
+#[test]
 fn of_twins_only_a_newer_first_one_is_used() {
     let (mut engine, paths) = two_files();
     engine.drives.push(engine.image(1));

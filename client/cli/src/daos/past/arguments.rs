@@ -8,7 +8,7 @@ use crate::daos::arguments::ContainerPath;
 
 /// One moment of the past.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
+#[group(multiple = false)]
 pub struct Moment {
     /// The snapshot of this name.
     #[arg(long, visible_alias = "snapshot", value_name = "NAME")]
@@ -29,14 +29,32 @@ pub enum FilePast {
         /// daos://POOL/CONT/PATH, or a path on a mount
         path: String,
     },
-    /// Bring a file or folder back as it was. No snapshot is needed within the container's history.
+    /// What was removed from a folder within the container's history, newest first.
     ///
-    /// It first lists what it will replace. Files that were made since then stay. Each file appears whole, so a restore that was killed
-    /// is finished by running it again. A restore is a change like any other: restore an earlier moment to undo it.
+    /// Removals less than 10 s apart form a burst. Each line has what one folder has lost in a burst, and where cp finds it. On a mount
+    /// it needs no key, and then lists your own files.
     #[command(
-        after_help = "Examples:\n  daos filesystem restore daos://tank/home/results --at '5 minutes ago'\n  \
-                            daos filesystem restore daos://tank/home/paper.tex --snap monday --to /paper-monday.tex"
+        after_help = "Examples:\n  daos filesystem removed ~/scratch\n  daos filesystem removed -r daos://tank/home"
     )]
+    Removed {
+        /// daos://POOL/CONT/PATH, or a path on a mount; the folder itself may be gone
+        path: String,
+        /// Also look into the folders below it that are still there.
+        #[arg(long, short)]
+        recursive: bool,
+    },
+    /// Bring a file or folder back. No snapshot is needed within the container's history, and on a mount no key.
+    ///
+    /// Without a moment, a file gets the content that it has lost last. A folder, or a path that is gone, gets back what the newest burst
+    /// of removals has taken, and nothing is replaced.
+    ///
+    /// With a moment, it first lists what it will replace. Files that were made since then stay.
+    ///
+    /// Each file appears whole, so a restore that was killed is finished by running it again. A restore is a change like any other:
+    /// restore an earlier moment to undo it.
+    #[command(after_help = "Examples:\n  daos filesystem restore ~/scratch/thesis\n  \
+                            daos filesystem restore daos://tank/home/results --at '5 minutes ago'\n  \
+                            daos filesystem restore daos://tank/home/paper.tex --snap monday --to /paper-monday.tex")]
     Restore(Restore),
     /// Paths that were made, changed, removed or moved since a moment. It takes time for the changes only.
     ///
@@ -52,6 +70,9 @@ pub struct Restore {
     pub path: String,
     #[command(flatten)]
     pub moment: Moment,
+    /// Undo this burst of removals, not the newest: an epoch from daos filesystem removed.
+    #[arg(long, value_name = "EPOCH", conflicts_with = "Moment")]
+    pub burst: Option<u64>,
     /// Put it at this path of the same container instead. If a folder is there, a file goes into it, and so does what a folder holds.
     #[arg(long, value_name = "PATH")]
     pub to: Option<String>,
@@ -88,6 +109,7 @@ pub enum ContainerPast {
     /// Snapshots stay, and a new one keeps the state before: roll back to that to undo this. Mounts see the result at once. If the
     /// command is killed, run it again.
     #[command(after_help = "Example: daos container rollback tank home --snap monday")]
+    #[command(mut_group("Moment", |group| group.required(true)))]
     Rollback {
         #[command(flatten)]
         container: ContainerPath,

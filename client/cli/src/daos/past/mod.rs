@@ -3,7 +3,11 @@
 mod arguments;
 mod changes;
 pub mod mirror;
+mod mounted;
 mod pins;
+mod removed;
+mod restore;
+mod rollback;
 mod transfer;
 mod undo;
 
@@ -11,7 +15,7 @@ use std::time::Duration;
 
 use daos::{Client, Container, DaosError, Epoch, history::Traffic};
 use daos_program::{
-    moments::{epoch_at, utc},
+    moments::{epoch_at, reach, shown, snapshot_named, utc},
     output::{Answer, Failure},
 };
 use daos_xstream::{Clock, Env, rpc::Status};
@@ -20,15 +24,8 @@ use serde_json::json;
 
 use self::arguments::Moment;
 pub use self::arguments::{ContainerPast, FilePast, interval};
-use super::{files::progress_bar, options::place_of};
-
-pub async fn of_files(client: &Client, command: FilePast, json_wanted: bool) -> Result<Answer, Failure> {
-    match command {
-        FilePast::Versions { path } => undo::versions(client, &place_of(&path)?).await,
-        FilePast::Restore(restore) => undo::restore(client, &restore, json_wanted).await,
-        FilePast::Changes(changes) => changes::run(client, &changes, json_wanted).await,
-    }
-}
+pub use self::undo::of_files;
+use super::files::progress_bar;
 
 pub async fn of_container(
     client: &Client,
@@ -37,7 +34,7 @@ pub async fn of_container(
 ) -> Result<Answer, Failure> {
     match command {
         ContainerPast::Rollback { container, moment, force, quiet } => {
-            undo::rollback(client, &container, (&moment, force), &Bar::new(quiet || json_wanted)).await
+            rollback::rollback(client, &container, (&moment, force), &Bar::new(quiet || json_wanted)).await
         }
         ContainerPast::Send(send) if json_wanted && send.output.is_none() => Err(Failure::new(
             Status::INVALID.0,
@@ -80,61 +77,29 @@ pub async fn describe_copy(container: &Container, answer: &mut Answer) -> Result
 }
 
 impl Moment {
+    fn is_named(&self) -> bool {
+        self.snap.is_some() || self.epoch.is_some() || self.at.is_some()
+    }
+
     async fn epoch(&self, container: &Container) -> Result<Epoch, Failure> {
         match (&self.snap, self.epoch, &self.at) {
-            (Some(name), ..) => snapshot_named(container, name).await,
+            (Some(name), ..) => Ok(snapshot_named(container, name).await?.0),
             (_, Some(epoch), _) => Ok(Epoch(epoch)),
             (.., time) => epoch_at(container, time.as_deref().unwrap_or_default()).await,
         }
     }
 }
 
-/// The epoch of the snapshot that has this name or epoch.
-async fn snapshot_named(container: &Container, text: &str) -> Result<Epoch, Failure> {
-    let snapshots = container.snapshot_list().await?;
-    let named =
-        snapshots.iter().find(|snapshot| snapshot.name.as_ref().is_some_and(|name| name.as_str() == text));
-    let found = named.or_else(|| snapshots.iter().find(|snapshot| text.parse() == Ok(snapshot.epoch.0)));
-    let message = || format!("there is no snapshot {text:?}; daos container list-snaps shows all");
-    found.map(|snapshot| snapshot.epoch).ok_or_else(|| Failure::new(Status::NOT_FOUND.0, message()))
-}
-
-/// An epoch, with its time if it is one and the system tells it.
-async fn shown(container: &Container, epoch: Epoch) -> String {
-    match container.timeline().await {
-        Ok(timeline) if container.handle().is_timed() => {
-            format!("epoch {epoch} ({})", utc(timeline.time_ms(epoch) / 1000))
-        }
-        _ => format!("epoch {epoch}"),
-    }
-}
-
 /// Says which moments are left, if the failure is about one that is gone.
 async fn explained<T>(container: &Container, outcome: Result<T, Failure>) -> Result<T, Failure> {
     match outcome {
-        Err(failure) if failure.is_gone => {
-            let space = container
-                .handle()
-                .query_with_space()
-                .await
-                .map_err(DaosError::from)?
-                .space
-                .unwrap_or_default();
-            let oldest = space.oldest.max(container.epochs().await?.container_lre);
-            let snapshots = container.snapshots().await?;
-            let older = match snapshots.first().filter(|first| **first < oldest) {
-                Some(first) => format!(", and snapshots to {}", shown(container, *first).await),
-                None => String::new(),
-            };
-            let message = format!(
-                "that moment is not kept any more: history reaches back to {}{older}; to keep more from now on: \
-                 daos container set-prop POOL CONT --properties history:7d",
-                shown(container, oldest).await
-            );
-            Err(Failure::new(Status::EPOCH_GONE.0, message))
-        }
+        Err(failure) if failure.is_gone => Err(gone(&reach(container).await?)),
         outcome => outcome,
     }
+}
+
+fn gone(reach: &str) -> Failure {
+    Failure::new(Status::EPOCH_GONE.0, format!("that moment is not kept any more: {reach}"))
 }
 
 /// A progress bar of records and bytes. It is gone when it is dropped.

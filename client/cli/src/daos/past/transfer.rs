@@ -51,9 +51,9 @@ pub async fn send(client: &Client, arguments: &Send, bar: &Bar) -> Result<Answer
     let opened = Opened::open_path(client, &arguments.container, OpenOptions::READ).await?;
     let container = &opened.container;
     let send = async {
-        let epoch = snapshot_named(container, &arguments.snap).await?;
+        let epoch = snapshot_named(container, &arguments.snap).await?.0;
         let since = match &arguments.since {
-            Some(since) => Some(snapshot_named(container, since).await?),
+            Some(since) => Some(snapshot_named(container, since).await?.0),
             None => None,
         };
         let mut sending = container.send(epoch, since).await?;

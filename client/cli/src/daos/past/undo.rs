@@ -1,134 +1,89 @@
-//! `daos filesystem versions` and `restore`, and `daos container rollback`.
+//! The commands about the past of files, and their two ways to it.
+//!
+//! A caller who may open the container does that. Any other caller with a path on a mount asks the mount, and copies by system calls.
 
 use std::{
-    cell::{Cell, RefCell},
-    rc::Rc,
+    pin::pin,
+    process::ExitCode,
+    task::{Context, Poll, Waker},
 };
 
-use daos::{
-    Client, Container, DaosError, Epoch, OpenOptions,
-    copy::{self, Step},
-    history::FileVersion,
-};
+use daos::{Client, DaosError, OpenOptions};
 use daos_program::{
-    moments::utc,
-    output::{Answer, Failure, print, table},
+    output::{Answer, Failure, finish, finish_partly},
+    system::{Connected, SystemArguments},
+    undo::{Question, UNTIMED, versions_answer},
 };
-use daos_types::text::escape_bytes;
 use daos_xstream::rpc::Status;
-use indicatif::HumanBytes;
-use serde_json::json;
 
-use super::{
-    Bar,
-    arguments::{Moment, Restore},
-    explained,
-    pins::Pins,
-    shown,
-};
+use super::{arguments::FilePast, changes, explained, gone, mounted::Mounted, removed, restore};
 use crate::daos::{
     Opened,
-    arguments::ContainerPath,
-    files::{self, Remote, type_name},
+    files::{FileSystem, Remote},
     options::place_of,
 };
 
-/// Paths that the JSON answer of a restore lists, of those that are made and of those that are replaced.
-const LISTED_MAX: usize = 100_000;
+/// An answer, and why only a part of the work was done.
+pub type Outcome = Result<(Answer, Option<Failure>), Failure>;
 
-pub async fn versions(client: &Client, place: &Remote) -> Result<Answer, Failure> {
-    let opened = place.open(client, OpenOptions::READ).await?;
-    let is_timed = opened.container.handle().is_timed();
-    let find = async {
-        let versions = opened.container.versions(&place.path).await?;
-        if versions.is_empty() {
-            let message = format!(
-                "{}: no such file or directory, neither now nor in the history or a snapshot",
-                place.path
-            );
-            return Err(Failure::new(Status::NOT_FOUND.0, message));
-        }
-        Ok((versions, opened.container.snapshot_list().await?))
-    };
-    let outcome = find.await;
-    let timeline = opened.container.timeline().await;
-    let (versions, snapshots) = opened.close(outcome).await?;
-    let timeline = timeline?;
-    let (mut rows, mut list) =
-        (vec![["Time", "Size", "Epoch", "Snapshots"].map(str::to_owned).to_vec()], Vec::new());
-    for (index, FileVersion { epoch, inode, .. }) in versions.iter().enumerate() {
-        let shows = |snapshot: &&daos::SnapshotEntry| {
-            snapshot.epoch >= *epoch && (index == 0 || snapshot.epoch < versions[index - 1].epoch)
-        };
-        let name = |snapshot: &daos::SnapshotEntry| {
-            snapshot.name.as_ref().map_or_else(|| snapshot.epoch.to_string(), ToString::to_string)
-        };
-        let names = Vec::from_iter(snapshots.iter().filter(shows).map(name));
-        let time = is_timed
-            .then_some(timeline.time_ms(*epoch) / 1000)
-            .or(inode.as_ref().map(|inode| inode.changed / 1_000_000_000))
-            .map(utc);
-        let size = match inode {
-            Some(inode) if inode.file_type == daos::fs::FileType::File => inode.size.to_string(),
-            Some(inode) => type_name(inode.file_type).to_owned(),
-            None => "removed".to_owned(),
-        };
-        let some_names = match &names[..] {
-            [first, _, _, .., last] => format!("{first} to {last} ({})", names.len()),
-            few => few.join(" "),
-        };
-        rows.push(vec![time.clone().unwrap_or_else(|| "-".to_owned()), size, epoch.to_string(), some_names]);
-        let entry = inode.as_ref().map(|inode| files::attributes(inode, place.path.as_bytes()));
-        list.push(json!({ "epoch": epoch, "time": time, "entry": entry, "snapshots": names }));
+pub fn of_files(system: &SystemArguments, command: &FilePast) -> ExitCode {
+    match run(system, command) {
+        Ok((answer, Some(failure))) => finish_partly("daos", system.json, answer, failure),
+        outcome => finish("daos", system.json, outcome.map(|(answer, _)| answer)),
     }
-    Ok(Answer::new(json!({ "versions": list }), table(&rows)))
 }
 
-/// What a restore will do: of paths that are made, and of those that are replaced, the count and the first ones.
-#[derive(Default)]
-struct Plan {
-    steps: [(u64, Vec<String>); 2],
-    unprinted: Option<Failure>,
-}
-
-pub async fn restore(client: &Client, arguments: &Restore, json_wanted: bool) -> Result<Answer, Failure> {
-    let place = place_of(&arguments.path)?;
-    let to = match &arguments.to {
-        // A path on a mount is one of the container, too.
-        Some(to) => match place_of(to) {
-            Ok(named) if (&named.pool, &named.container) == (&place.pool, &place.container) => Some(
-                named.path.trim_end_matches('/').to_owned()
-                    + if to.ends_with('/') || named.path == "/" { "/" } else { "" },
-            ),
-            Err(_) if to.starts_with('/') => Some(to.clone()),
-            _ => {
-                return Err(Failure::new(
-                    Status::INVALID.0,
-                    "--to takes a path in the same container, such as /old/results",
-                ));
+fn run(system: &SystemArguments, command: &FilePast) -> Outcome {
+    let (path, writes) = match command {
+        FilePast::Changes(changes) => {
+            let client = system.connect()?;
+            return Ok((client.block_on(changes::run(&client, changes, system.json))?, None));
+        }
+        FilePast::Versions { path } | FilePast::Removed { path, .. } => (path, false),
+        FilePast::Restore(restore) => (&restore.path, !restore.dry_run),
+    };
+    let place = place_of(path)?;
+    // A refusal that has another reason than the caller's key stands.
+    let mut has_key = false;
+    let open = |client: Connected| {
+        let opened = client.block_on(open(&client, &place, writes));
+        has_key = opened.is_err() && client.block_on(may_open(&client, &place, writes));
+        Ok((opened?, client))
+    };
+    match (system.connect().and_then(open), &place.mount) {
+        (Ok((opened, client)), _) => client.block_on(async {
+            let outcome =
+                explained(&opened.container, directly(&opened, &place, command, system.json).await).await;
+            opened.close(outcome).await
+        }),
+        (Err(_), Some(root)) if !has_key => {
+            let mounted = Mounted::new(root, &place.path)?;
+            let work = pin!(through(&mounted, &place, command, system.json));
+            match work.poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(Err(failure)) if failure.is_gone => {
+                    Err(gone(&mounted.ask::<String>(&Question::Reach)?))
+                }
+                Poll::Ready(outcome) => outcome,
+                Poll::Pending => unreachable!("system calls block"),
             }
-        },
-        None => None,
-    };
-    if !arguments.dry_run {
-        prepare_to_write(client, &place).await?;
-    }
-    let options = if arguments.dry_run { OpenOptions::READ } else { OpenOptions::WRITE };
-    let opened = place.open(client, options).await?;
-    let (container, pins, has_begun) =
-        (&opened.container, Pins::of("restore", to.as_ref().unwrap_or(&place.path)), Cell::new(false));
-    let restore = async {
-        let paths = (&place.path[..], to.as_deref());
-        if arguments.dry_run {
-            let epoch = arguments.moment.epoch(container).await?;
-            return restore_in(container, arguments, (epoch, paths), &has_begun, json_wanted).await;
         }
-        let pin = pins.pin(container, &arguments.moment).await?;
-        let outcome = restore_in(container, arguments, (pin.epoch, paths), &has_begun, json_wanted).await;
-        pins.release(container, &pin, outcome, has_begun.get()).await
-    };
-    let outcome = explained(container, restore.await).await;
-    opened.close(outcome).await
+        (Err(failure), _) => Err(failure),
+    }
+}
+
+async fn may_open(client: &Client, place: &Remote, writes: bool) -> bool {
+    let options = if writes { OpenOptions::WRITE } else { OpenOptions::READ };
+    match Opened::open(client, &place.pool, &place.container, options).await {
+        Ok(opened) => opened.close(Ok(())).await.is_ok(),
+        Err(failure) => failure.status == Status::READ_ONLY.0,
+    }
+}
+
+async fn open(client: &Client, place: &Remote, writes: bool) -> Result<Opened, Failure> {
+    if writes {
+        prepare_to_write(client, place).await?;
+    }
+    place.open(client, if writes { OpenOptions::WRITE } else { OpenOptions::READ }).await
 }
 
 /// Refuses a read-only copy. In a transactional container it waits until the epoch of a writer that was killed is given up.
@@ -153,136 +108,52 @@ async fn prepare_to_write(client: &Client, place: &Remote) -> Result<(), Failure
     opened.close(outcome).await
 }
 
-async fn restore_in(
-    container: &Container,
-    arguments: &Restore,
-    (epoch, (from, to)): (Epoch, (&str, Option<&str>)),
-    has_begun: &Cell<bool>,
-    json_wanted: bool,
-) -> Result<Answer, Failure> {
-    let dry_run = arguments.dry_run;
-    let restore = match copy::Restore::new(container, epoch, from.as_bytes(), to.map(str::as_bytes)).await {
-        Err(DaosError::Fs(daos::FsError::NotFound(_))) => {
-            let message = format!(
-                "{from} was not there at {}; daos filesystem versions shows when it was",
-                shown(container, epoch).await
-            );
-            return Err(Failure::new(Status::NOT_FOUND.0, message));
-        }
-        restore => restore?,
-    };
-    let plan = Rc::new(RefCell::new(Plan::default()));
-    let noted = plan.clone();
-    let planner = move |path: &[u8], step: Step| {
-        let (plan, replaces) = (&mut *noted.borrow_mut(), step == Step::Replace);
-        let (count, paths) = &mut plan.steps[usize::from(replaces)];
-        *count += 1;
-        if json_wanted && paths.len() < LISTED_MAX {
-            paths.push(String::from_utf8_lossy(path).into_owned());
-        } else if !json_wanted && (replaces || dry_run) && plan.unprinted.is_none() {
-            let verb = if replaces { "replace" } else { "make" };
-            plan.unprinted = print(format!("{verb} {}\n", escape_bytes(path)).as_bytes()).err();
-        }
-    };
-    restore.plan(planner).await?;
-    let Plan { steps: [(made, made_paths), (replaced, replaced_paths)], unprinted } = plan.take();
-    unprinted.map_or(Ok(()), Err)?;
-    let mut response = json!({
-        "epoch": epoch, "dry_run": dry_run, "made": made, "replaced": replaced, "made_paths": made_paths, "replaced_paths": replaced_paths,
-    });
-    let planned = format!(
-        "{made} to make and {replaced} to replace at {}, from {}",
-        escape_bytes(restore.path()),
-        shown(container, epoch).await
-    );
-    if dry_run {
-        return Ok(Answer::new(response, format!("{planned}; nothing was changed")));
+/// The present files of a timed container, with all that mounts have gathered.
+pub async fn present_files(opened: &Opened) -> Result<FileSystem, Failure> {
+    if !opened.container.handle().is_timed() {
+        return Err(Failure::new(Status::INVALID.0, UNTIMED));
     }
-    if !json_wanted {
-        print(format!("{planned}\n").as_bytes())?;
-    }
-    let (before, bar) = (container.settle(None).await?, Bar::new(arguments.quiet || json_wanted));
-    let shown = bar.0.clone();
-    has_begun.set(true);
-    let done = restore.run(move |progress| files::show(&shown, progress)).await?;
-    (response["before"], response["bytes"]) = (before.0.into(), done.bytes.into());
-    let mut text = format!(
-        "restored {} files, {} folders, {} links, {}",
-        done.files,
-        done.directories,
-        done.links,
-        HumanBytes(done.bytes)
-    );
-    if replaced > 0 {
-        text += &format!("; what was replaced is in --epoch {before}");
-    }
-    Ok(Answer::new(response, text))
+    opened.container.settle(None).await?;
+    Ok(opened.container.mount_newest().await?)
 }
 
-pub async fn rollback(
-    client: &Client,
-    path: &ContainerPath,
-    (moment, force): (&Moment, bool),
-    bar: &Bar,
-) -> Result<Answer, Failure> {
-    let opened = Opened::open_path(client, path, OpenOptions::READ).await?;
+async fn directly(opened: &Opened, place: &Remote, command: &FilePast, json_wanted: bool) -> Outcome {
     let container = &opened.container;
-    let roll_back = async {
-        let (pins, uuid) = (Pins::of("rollback-at", ""), container.handle().container().to_string());
-        // A writer would be in the way of the rollback.
-        let as_writer = async || Opened::open(client, &path.pool, &uuid, OpenOptions::WRITE).await;
-        let mut pin = None;
-        if moment.at.is_some() {
-            let writer = as_writer().await?;
-            let pinned = pins.pin(&writer.container, moment).await;
-            pin = Some(writer.close(pinned).await?);
+    let answer = match command {
+        FilePast::Versions { .. } => {
+            versions_answer(container, &place.path, &container.versions(&place.path).await?, |_| true).await
         }
-        let epoch = match &pin {
-            Some(pin) => pin.epoch,
-            None => moment.epoch(container).await?,
-        };
-        let (pool, mut has_begun) = (client.pool_connect(&path.pool).await?, false);
-        let report = |traffic: &_| {
-            has_begun = true;
-            bar.show(traffic);
-        };
-        let mut done = pool.container_rollback(&uuid, epoch, force, report).await.map_err(Failure::from);
-        if let Err(failure) = &mut done
-            && has_begun
-            && container.handle().is_timed()
-        {
-            failure.message +=
-                ". The rollback is not finished: files may mix both states until it is run again";
+        FilePast::Removed { recursive, .. } => {
+            let (files, timeline) = (present_files(opened).await?, container.timeline().await?);
+            removed::list(&files, place, *recursive, |epochs| {
+                Ok(epochs.iter().map(|epoch| timeline.time_ms(*epoch)).collect())
+            })
+            .await
         }
-        let disconnected = pool.disconnect().await;
-        if let Some(pin) = pin.filter(|_| done.is_ok() || !has_begun)
-            && let Ok(writer) = as_writer().await
-        {
-            let released = pins.release(&writer.container, &pin, done, has_begun).await;
-            done = writer.close(released).await;
+        FilePast::Restore(arguments) => {
+            return restore::directly(opened, place, arguments, json_wanted).await;
         }
-        let done = done?;
-        disconnected?;
-        let snapshots = container.snapshot_list().await?;
-        let name_of = |epoch: Epoch| {
-            let name = snapshots
-                .iter()
-                .find(|snapshot| snapshot.epoch == epoch)
-                .and_then(|snapshot| snapshot.name.as_ref());
-            name.map_or_else(|| epoch.to_string(), ToString::to_string)
-        };
-        let (name, unfinished) = (name_of(done.before), done.unfinished.map(name_of));
-        let response = json!({ "epoch": epoch, "before": done.before, "before_snapshot": name, "unfinished_snapshot": unfinished });
-        let mut answer =
-            bar.answer(response, &format!("rolled back to {}", shown(container, epoch).await), &done.traffic);
-        answer.text += &format!("\nsnapshot {name} has the state before; destroy it when you are sure");
-        if let Some(name) = unfinished {
-            answer.text += &format!(
-                "\nan earlier rollback was not finished; snapshot {name} has the state before that one"
-            );
-        }
-        Ok(answer)
+        FilePast::Changes(_) => unreachable!("it has only one way"),
     };
-    let outcome = explained(container, roll_back.await).await;
-    opened.close(outcome).await
+    Ok((answer?, None))
+}
+
+async fn through(mounted: &Mounted, place: &Remote, command: &FilePast, json_wanted: bool) -> Outcome {
+    let answer = match command {
+        FilePast::Versions { .. } => {
+            let (response, text): (String, String) = mounted.ask(&Question::Versions(place.path.clone()))?;
+            let response: serde_json::Value =
+                serde_json::from_str(&response).map_err(std::io::Error::from)?;
+            Answer::new(response, text)
+        }
+        FilePast::Removed { recursive, .. } => {
+            mounted.check_readable(&place.path)?;
+            removed::list(mounted, place, *recursive, |epochs| mounted.times(epochs)).await?
+        }
+        FilePast::Restore(arguments) => {
+            return restore::through(mounted, place, arguments, json_wanted).await;
+        }
+        FilePast::Changes(_) => unreachable!("it has only one way"),
+    };
+    Ok((answer, None))
 }

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use uuid::Uuid;
 
-use crate::dmg::ranks::RankList;
+use crate::dmg::{hosts::HostList, ranks::RankList};
 
 #[derive(Debug, Subcommand)]
 pub enum StorageCommand {
@@ -14,6 +14,7 @@ pub enum StorageCommand {
     /// Prepare empty storage for use: that of all engines in this machine's server file.
     ///
     /// The engines have to run. One that is formatted already stays as it is. A drive with a file system or other foreign data is refused.
+    #[command(after_help = "Examples:\n  dmg storage format\n  dmg storage format --hosts 'node[01-20]'")]
     Format {
         /// Also when it holds data: everything is lost. A running engine that awaits its format overwrites foreign data on its drives.
         ///
@@ -21,6 +22,12 @@ pub enum StorageCommand {
         /// Stopped engines are found by /etc/daos/server.yml, if no folder is named. Empty any other with `daos_engine --config FILE --clear`.
         #[arg(long)]
         force: bool,
+        /// On these machines instead of this one, such as 'node[01-20,25],login1'.
+        ///
+        /// It runs `dmg storage format` on each by ssh, 32 at once, so the login must need no password. Each machine uses its own server file.
+        /// The command is safe to repeat. The exit code is 1 if a machine is not formatted afterwards.
+        #[arg(long, value_name = "HOST,...", conflicts_with = "force")]
+        hosts: Option<HostList>,
     },
     /// What the storage holds.
     #[command(subcommand)]

@@ -16,9 +16,11 @@ use std::{
     os::fd::OwnedFd,
 };
 
-use daos::fs::mount::MountImage;
+use daos::{Epoch, fs::mount::MountImage};
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
+
+use crate::state::session::{Past, View};
 
 pub const VERSION: u32 = 1;
 
@@ -46,6 +48,25 @@ pub struct ViewImage {
     pub is_read_only: bool,
     pub is_lost: bool,
     pub mount: MountImage,
+}
+
+impl ViewImage {
+    /// A moment counts as lost, so that no release shows it that lacks the rule for its owners. No other view of an epoch is writable.
+    pub fn of(view: &View, mount: MountImage) -> Self {
+        let is_moment = view.is_moment && !view.is_lost();
+        let (is_read_only, is_lost) = (view.is_read_only && !is_moment, view.is_lost() || is_moment);
+        Self { epoch: view.epoch.map(|epoch| epoch.0), is_read_only, is_lost, mount }
+    }
+
+    /// What a view other than the first shows. `None`: it is lost.
+    pub fn past(&self) -> Option<Past> {
+        let epoch = Epoch(self.epoch?);
+        if self.is_read_only {
+            (!self.is_lost).then_some(Past::Snapshot(epoch))
+        } else {
+            Some(Past::Moment(epoch))
+        }
+    }
 }
 
 /// What the kernel has numbers for.

@@ -75,12 +75,7 @@ pub(super) fn image_of(tree: &Tree) -> (Vec<ViewImage>, Tables) {
     let (next_passing, generation) = tree.nodes.export(&mut export);
     let entries = std::mem::take(&mut export.entries);
     let entries = entries.iter().map(|entry| tree.nodes.image_of(entry, &mut export, tree.now())).collect();
-    let views = export.views.into_iter().map(|(view, nodes)| ViewImage {
-        epoch: view.epoch.map(|epoch| epoch.0),
-        is_read_only: view.is_read_only,
-        is_lost: view.is_lost(),
-        mount: view.fs.image(nodes),
-    });
+    let views = export.views.into_iter().map(|(view, nodes)| ViewImage::of(&view, view.fs.image(nodes)));
     let tables =
         Tables { entries, next_passing, generation, files, next_file, listings, next_listing, owed_unlocks };
     (views.collect(), tables)

@@ -87,7 +87,7 @@ fn restore(client: &Client, mount: &Mount, device: &Device, image: Image) -> Res
     Ok(tree)
 }
 
-/// Returns the session, and for each image its view. `None`: its handle was evicted, or its snapshot has gone.
+/// Returns the session, and for each image its view. `None`: its handle was evicted, or its snapshot or moment has gone.
 async fn open(
     client: &Client,
     settings: &Mount,
@@ -99,8 +99,8 @@ async fn open(
     let session =
         Session::inherit(client.container_from_bytes(handles)?, top.epoch.map(Epoch), writer).await?;
     let snapshot = async |view: &ViewImage| {
-        let Some(epoch) = view.epoch.filter(|_| !view.is_lost) else { return Ok(None) };
-        match session.snapshot(Epoch(epoch)).await.map_err(Failure::from) {
+        let Some(past) = view.past() else { return Ok(None) };
+        match session.view_of(past).await.map_err(Failure::from) {
             Err(failure) if failure.is_gone => Ok(None),
             opened => opened.map(Some),
         }

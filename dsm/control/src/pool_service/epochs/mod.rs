@@ -319,6 +319,19 @@ impl<E: Env> Epochs<E> {
         ranges
     }
 
+    /// The ranges in which a target may free the data of dead files. An epoch of a transactional container is whole, or gone.
+    pub async fn history_to_hollow(
+        &self,
+        pool: Uuid,
+        container: Uuid,
+        theirs: Epoch,
+    ) -> Result<Vec<EpochRange>, Refusal> {
+        let kind =
+            |pool: &Rc<PoolState<E>>| Some(pool.tables.borrow().containers.get(&container)?.settings.kind);
+        let is_timed = self.pools.served().get(&pool).and_then(kind) == Some(ContainerKind::Timed);
+        if is_timed { self.history_to_drop(pool, container, 0, theirs).await } else { Ok(Vec::new()) }
+    }
+
     pub async fn clock_reply(&self, ask: &Ask<E>) -> Result<ClockReply, Refusal> {
         self.pools.pool_of(ask.handle, &ask.responder)?;
         let log = self.time.clock_log.borrow().clone();

@@ -135,7 +135,8 @@ impl<E: Env> Epochs<E> {
         if kind == ContainerKind::Timed {
             self.settle(pool, epoch).await?;
         }
-        if is_past {
+        // One that is there already is whole, whatever has gone around it.
+        if is_past && !pool.tables.borrow_mut().container(container)?.snapshots.contains_key(&epoch) {
             // An aggregation that was permitted before may have gone beyond it.
             self.tell_slowly(ask, pool, container, Order::Readable { pool: pool.uuid, container, epoch })
                 .await?;

@@ -6,7 +6,8 @@
 //!   up to no more than its quota, or its overdraft. Bounds are volatile: a new leader recalls and counts before it lends.
 //! * A loan recalls only its own container while there is room. All containers of its subjects are recalled before a refusal,
 //!   and so are their credits.
-//! * Then the history of the owner's containers gives way, the oldest first. None does for a quota that another user can fill.
+//! * Then the history of the owner's containers gives way: large dead files, then the oldest moments.
+//!   None does for a quota that another user can fill.
 //! * Locks are taken in this order: container, owner, gate, group. So no loan overlaps with a recall of its container.
 
 use std::{
@@ -33,6 +34,7 @@ use uuid::Uuid;
 
 use super::{
     Quotas,
+    hollowing::Hollowing,
     ledger::Debt,
     own::{KEPT_PART, YOUNG_FOR, reached},
 };
@@ -46,7 +48,7 @@ const OVERDRAFT_PART: u64 = 200;
 /// But by no less than this: the longest entry of a file has to move.
 const OVERDRAFT_BYTES_MIN: u64 = 320 << 10;
 /// Containers that one order names, or that get orders at once.
-const CONTAINERS_AT_ONCE: usize = 64;
+pub(super) const CONTAINERS_AT_ONCE: usize = 64;
 /// Changes under way may count twice. Where that decides, the count is repeated so often, after such pauses.
 const RECOUNTS_MAX: u32 = 10;
 const RECOUNT_PAUSE: Duration = Duration::from_millis(20);
@@ -189,6 +191,7 @@ impl<E: Env> Quotas<E> {
         let bound =
             |uuid| Some(pool.tables.borrow().containers.get(uuid)?.sharing.keep_ms_max_of_owner.clone());
         let shortened = Shortened(aged.iter().filter_map(bound).collect());
+        let mut hollowing = Hollowing::new(self, pool, aged.iter().copied().collect(), shortage.limit.quota)?;
         loop {
             if keep_ms < TICK_MS {
                 keep_ms = 0;
@@ -196,16 +199,22 @@ impl<E: Env> Quotas<E> {
             }
             shortened.0.iter().for_each(|keep_ms_max| keep_ms_max.set(keep_ms));
             age(pool, container, &members).await?;
+            aged.iter().for_each(|aged| self.cuts.note_shortened(pool, *aged, keep_ms));
             if keep_ms == 0 {
                 turn.exhausted.replace(Some((began, aged.clone())));
             }
-            match self.lend_patiently(pool, request).await? {
-                None => return Ok(()),
-                Some(still) => shortage = still,
-            }
-            let is_shared = |subject| pool.tables.borrow().is_shared(subject, uid);
-            if keep_ms == 0 || shortage.limit.subject.is_some_and(is_shared) {
-                return Err(shortage.refusal(cost.purpose));
+            loop {
+                match self.lend_patiently(pool, request).await? {
+                    None => return Ok(()),
+                    Some(still) => shortage = still,
+                }
+                let is_shared = |subject| pool.tables.borrow().is_shared(subject, uid);
+                if keep_ms == 0 || shortage.limit.subject.is_some_and(is_shared) {
+                    return Err(shortage.refusal(cost.purpose));
+                }
+                if !hollowing.step(began + YOUNG_FOR).await? {
+                    break;
+                }
             }
             keep_ms /= KEPT_PART;
         }

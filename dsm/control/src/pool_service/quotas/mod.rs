@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! budgets.rs   an administrator's changes of budgets of metadata; their reports
+//! hollowing.rs how large dead files give way at a limit
 //! ledger.rs    the hard limits, and what each user and group holds
 //! loans.rs     how the room below a hard limit is lent to targets
 //! own.rs       how a container's own quota is shared among its targets
@@ -16,11 +17,12 @@ use std::rc::Rc;
 use daos_xstream::Env;
 
 use super::{
-    admission::Admission, budgets::Budgets, command::Commands, credits::Recalls, leadership::Leadership,
-    pools::Pools,
+    admission::Admission, budgets::Budgets, command::Commands, credits::Recalls, cuts::Cuts,
+    leadership::Leadership, pools::Pools,
 };
 
 mod budgets;
+mod hollowing;
 mod ledger;
 mod loans;
 mod own;
@@ -37,6 +39,7 @@ pub struct Quotas<E: Env> {
     pools: Rc<Pools<E>>,
     admission: Rc<Admission<E>>,
     recalls: Rc<Recalls<E>>,
+    cuts: Rc<Cuts<E>>,
     budgets: Rc<Budgets<E>>,
     commands: Rc<Commands<E>>,
 }
@@ -47,7 +50,7 @@ impl<E: Env> Quotas<E> {
         leadership: &Rc<Leadership<E>>,
         pools: &Rc<Pools<E>>,
         admission: &Rc<Admission<E>>,
-        recalls: &Rc<Recalls<E>>,
+        (recalls, cuts): (&Rc<Recalls<E>>, &Rc<Cuts<E>>),
         budgets: &Rc<Budgets<E>>,
         commands: &Rc<Commands<E>>,
     ) -> Rc<Self> {
@@ -57,6 +60,7 @@ impl<E: Env> Quotas<E> {
             pools: pools.clone(),
             admission: admission.clone(),
             recalls: recalls.clone(),
+            cuts: cuts.clone(),
             budgets: budgets.clone(),
             commands: commands.clone(),
         })

@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! * Nothing of this is stored but the quota. Each sharing begins with a count, so no error adds up.
-//! * Credits are recalled, and history gives way, before a writer is refused. The oldest history goes first. Snapshots stay.
+//! * Credits are recalled, and history gives way, before a writer is refused. Large dead files go first, then the oldest
+//!   moments. Snapshots stay.
 //! * A container has one sharing at a time. Who has asked meanwhile gets its outcome.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
@@ -16,16 +17,17 @@ use daos_dsm::{
     rpc::{
         allowances::{Cost, Purpose, QuotaKind, Weight},
         control::ContainerSpace,
+        cuts::CutCause,
         target::{Answer, Order},
     },
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_target::TICK_MS;
-use daos_types::show_size;
+use daos_types::{Epoch, show_size};
 use daos_xstream::{Clock, Env, Time, rpc::Status, sync::Semaphore};
 use uuid::Uuid;
 
-use super::Quotas;
+use super::{Quotas, hollowing::Hollowing};
 use crate::pool_service::{
     credits::{Embargo, recalling, to_keep},
     state::PoolState,
@@ -59,6 +61,9 @@ pub struct Sharing {
     /// Its counts for queries, and for the reports of its own handles.
     pub counts: Rounds<ContainerSpace>,
     pub weights: Rounds<Weight>,
+    pub whole_from: Rounds<Epoch>,
+    /// When its history was cut last for lack of space, and why.
+    pub last_cut: Cell<Option<(Time, CutCause)>>,
     /// The part of its own quota that no allowance has, and credits may have.
     pub earmarked: Cell<u64>,
     /// The draws of all its credits that have ended.
@@ -86,6 +91,8 @@ impl Default for Sharing {
             reported: Cell::new(None),
             counts: Rounds::default(),
             weights: Rounds::default(),
+            whole_from: Rounds::default(),
+            last_cut: Cell::new(None),
             earmarked: Cell::new(0),
             drawn: Cell::new(0),
             embargo: Rc::default(),
@@ -283,6 +290,7 @@ impl<E: Env> Quotas<E> {
             keep_ms = keep_ms.min(clock.now().since(exhausted).as_millis() as u64);
         }
         let is_old_from = clock.now() + YOUNG_FOR;
+        let mut hollowing = Hollowing::new(self, pool, vec![container], quota)?;
         loop {
             if keep_ms < TICK_MS {
                 keep_ms = 0;
@@ -290,11 +298,16 @@ impl<E: Env> Quotas<E> {
             }
             sharing.keep_ms_max.set(keep_ms);
             pool.targets_for(container).tell(Order::Age { pool: pool.uuid, container }).await?;
-            let left = quota.saturating_sub(count(pool, container).await?);
+            self.cuts.note_shortened(pool, container, keep_ms);
+            let mut left = quota.saturating_sub(count(pool, container).await?);
             if keep_ms == 0 {
                 sharing.exhausted.set(Some(clock.now()));
+                return Ok(left);
             }
-            if keep_ms == 0 || left > 0 {
+            while left == 0 && hollowing.step(is_old_from).await? {
+                left = quota.saturating_sub(count(pool, container).await?);
+            }
+            if left > 0 {
                 return Ok(left);
             }
             keep_ms /= KEPT_PART;

@@ -27,7 +27,7 @@ pub struct Ages {
     samples: VecDeque<(Time, Epoch)>,
     /// Snapshots that are being taken, and how often each is.
     taking: BTreeMap<Epoch, u32>,
-    /// The oldest epoch that can be read, as far as is known.
+    /// Of a timed container: the oldest epoch that can be read, as far as is known.
     oldest: Epoch,
     /// Of a timed container: the epoch of the last snapshot of the present.
     pub last_taken: Epoch,
@@ -91,19 +91,26 @@ impl ContainerState {
             let is_over = self.settings.kind == ContainerKind::Timed || self.epochs.hce() > Epoch::ZERO;
             return Vec::from_iter(is_over.then_some(EpochRange { low: Epoch(1), high: Epoch(1) }));
         };
-        let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX).min(keep_ms_max);
-        let kept_ms = kept_ms.min(self.sharing.keep_ms_max());
+        let own_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX).min(self.sharing.keep_ms_max());
+        let kept_ms = own_ms.min(keep_ms_max);
         let last = match self.settings.kind {
-            // Two ticks more: a change may still be on its way to the store in the last one.
-            ContainerKind::Timed => log.served_before(clock, kept_ms.saturating_add(2 * TICK_MS)),
+            ContainerKind::Timed => {
+                // Two ticks more: a change may still be on its way to the store in the last one.
+                let before = |ms: u64| log.served_before(clock, ms.saturating_add(2 * TICK_MS));
+                // A target need not use all of the answer. It refuses by itself what it has dropped.
+                self.ages.oldest = self.ages.oldest.max(before(own_ms));
+                before(kept_ms)
+            }
             ContainerKind::Transactional => {
-                let committed = self.ages.committed_before(now, self.epochs.hce(), kept_ms);
+                let committed = match keep_ms_max {
+                    0 => self.epochs.hce(),
+                    _ => self.ages.committed_before(now, self.epochs.hce(), kept_ms),
+                };
                 let chooses = |handle| self.handles.get(&handle).is_none_or(OpenHandle::keeps_history);
                 let referred = self.epochs.handles().filter(|(handle, _)| chooses(*handle));
                 referred.map(|(_, epochs)| epochs.lre).fold(committed, Epoch::min)
             }
         };
-        self.ages.oldest = self.ages.oldest.max(last);
         let mut kept: Vec<Epoch> = self.epochs.snapshots().chain(self.ages.taking.keys().copied()).collect();
         kept.retain(|epoch| *epoch < last);
         kept.push(last);
@@ -176,6 +183,7 @@ mod tests {
         assert_eq!(drop(&mut timed, u64::MAX), [5000, 939_800]);
         // Short of space.
         assert_eq!(drop(&mut timed, 0), [5000, 999_000, 999_800]);
+        assert_eq!(timed.ages.oldest(), Epoch(939_800), "the question alone ends no moment");
         timed.settings.history = History::All;
         assert_eq!(drop(&mut timed, 0), [1]);
     }

@@ -82,6 +82,11 @@ impl<E: Env> System<E> {
                 let rest = self.register.removed()?.filter(|rank| Some(u64::from(*rank)) > request.after);
                 answer(&page(rest, ask.responder.body_bytes_max()))
             }
+            management::MACHINES => {
+                let request: EventsRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&page(self.roster.machines(request.after)?, ask.responder.body_bytes_max()))
+            }
             management::EVENTS => {
                 let request: EventsRequest = ask.body()?;
                 self.administrator(ask, request.identity)?;

@@ -5,7 +5,7 @@
 //! | `Chronicle` | events and notices | |
 //! | `Features` | the feature level of the system | |
 //! | `EngineTimeout` | the length of leases | |
-//! | [`Roster`] | the engines that run, their incarnations and their desired state | it holds those three |
+//! | [`Roster`] | the engines that run, their incarnations, their machines and their desired state | it holds those three |
 //! | [`Properties`] | the properties of the system | the roster |
 //! | [`Nodes`] | asks engines about their drives and links | the roster |
 //! | [`Keys`] | the keys of users; engines hear of revocations with their leases | the roster |
@@ -20,6 +20,7 @@ mod features;
 mod joining;
 mod keys;
 mod leaving;
+mod machines;
 mod maintenance;
 mod nodes;
 mod notices;

@@ -15,6 +15,11 @@ const NOTICE: &[u8] = b"n ";
 const NOTICES_MAX: usize = 1000;
 /// The same notice within this time is a repeated message.
 const REPEAT_MS: u64 = 10_000;
+/// The kind of a notice about history that has gone for lack of space.
+const HISTORY_CUT: &str = "HistoryCut";
+/// Notices of that kind that are kept, so that they push no others out.
+const HISTORY_CUTS_MAX: usize = 100;
+const DAY_MS: u64 = 86_400_000;
 
 fn key(notice: &Notice) -> Vec<u8> {
     [NOTICE, &notice.number.to_be_bytes()].concat()
@@ -46,9 +51,12 @@ impl<E: Env> Chronicle<E> {
         let mut batch = Batch::default();
         batch.put(Table::Main, key(&notice), encode(&notice));
         notices.push_back(notice);
-        if notices.len() > NOTICES_MAX
-            && let Some(oldest) = notices.pop_front()
-        {
+        let mut cuts = notices.iter().enumerate().filter(|(_, notice)| notice.kind == HISTORY_CUT);
+        let surplus = match cuts.clone().count() > HISTORY_CUTS_MAX {
+            true => cuts.next().map(|(index, _)| index),
+            false => (notices.len() > NOTICES_MAX).then_some(0),
+        };
+        if let Some(oldest) = surplus.and_then(|index| notices.remove(index)) {
             batch.remove(Table::Main, key(&oldest));
         }
         if let Some(session) = &self.service.leadership.session {
@@ -58,11 +66,30 @@ impl<E: Env> Chronicle<E> {
         true
     }
 
+    /// Tells of cuts of history for ever: of each container once a day, and of [`HISTORY_CUTS_MAX`] a day.
+    pub async fn tell_cuts(&self) {
+        loop {
+            let (container, text) = self.service.cuts.next_notice().await;
+            let (now_ms, container) = (self.service.env.clock().wall().0 / 1_000_000, container.to_string());
+            let is_new = {
+                let notices = self.notices.borrow();
+                let today = notices
+                    .iter()
+                    .filter(|old| old.kind == HISTORY_CUT && old.at_ms.abs_diff(now_ms) < DAY_MS);
+                today.clone().count() < HISTORY_CUTS_MAX
+                    && today.into_iter().all(|old| !old.text.contains(&container))
+            };
+            if is_new {
+                self.notify(self.service.leadership.config.rank, HISTORY_CUT, &text);
+            }
+        }
+    }
+
     /// The engines whose disks have gone back within the last 30 days.
     pub fn lately_gone_back(&self) -> Vec<u32> {
         let now_ms = self.service.env.clock().wall().0 / 1_000_000;
         let is_one =
-            |notice: &&Notice| notice.kind == "WentBack" && notice.at_ms.abs_diff(now_ms) < 30 * 86_400_000;
+            |notice: &&Notice| notice.kind == "WentBack" && notice.at_ms.abs_diff(now_ms) < 30 * DAY_MS;
         self.notices.borrow().iter().filter(is_one).map(|notice| notice.rank).collect()
     }
 

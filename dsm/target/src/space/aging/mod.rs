@@ -2,17 +2,17 @@
 //!
 //! # Invariants
 //!
-//! * The services decide which history may go: they know properties, snapshots and handles. The target only says how much
-//!   of the past it has room for.
-//! * When space gets short the oldest history goes first: the target keeps half as much with every pass, until there is
-//!   room. Later it lets history grow again.
-//! * Who finds no space waits for passes. He hears "no space" once one has given back all that was history when he began
-//!   to wait.
+//! * The services decide which history may go: they know properties, snapshots and handles. Among that, a vpool that is short of
+//!   space chooses what goes early ([`shedding`]).
 //! * Small extents leave the heap in a task of their own. So no pass waits for their writes.
+
+mod room;
+mod shedding;
+mod waiting;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     time::Duration,
 };
@@ -23,13 +23,22 @@ use daos_dsm::rpc::{
 };
 use daos_dsm_base::{handle_canaries::STALE_ADVICE, refusal::Refusal, reserved::is_reserved};
 use daos_types::{Epoch, EpochRange};
-use daos_vos::{Container, Error, Pool, Usage};
-use daos_xstream::{Clock, Either, Env, Spawn, race, rpc::Status, sync::Notify};
+use daos_vos::{Container, Error, Pool};
+use daos_xstream::{
+    Clock, Either, Env, Spawn, race,
+    rpc::Status,
+    sync::{Notify, Semaphore},
+};
 use uuid::Uuid;
 
+pub(crate) use self::waiting::Patience;
+use self::{
+    room::{Fill, Room},
+    shedding::Weights,
+    waiting::Waiters,
+};
 use super::{advised::Advised, rounds::unless_gone};
 use crate::{
-    TICK_MS,
     handles::handle_table::HandleTable,
     hosting::lease::Lease,
     misunderstood,
@@ -45,29 +54,19 @@ const PERIOD: Duration = Duration::from_secs(5);
 const PERIOD_SHORT: Duration = Duration::from_millis(100);
 /// From one round of gathering to the next.
 const GATHER_PERIOD: Duration = Duration::from_secs(1);
-/// From one attempt of a writer to the next, while there is no space and no history.
-const REST: Duration = Duration::from_millis(TICK_MS / 4);
-/// Space is short while less than this part of it is free.
-const SHORT_PART: u64 = 8;
-/// There is plenty of space while more than this part of it is free: history may grow again.
-const PLENTY_PART: u64 = 4;
-/// The first bound on history when space is short: half a year.
-const KEEP_MS_FIRST: u64 = 1 << 34;
-/// Below this a bound means that nothing but the newest state is kept.
-const KEEP_MS_LEAST: u64 = TICK_MS;
 
 /// What a target knows of the history of one pool.
 pub(crate) struct History {
-    /// How much of the past there is room for, in milliseconds.
-    keep_ms_max: Cell<u64>,
     /// How many damaged pages the last pass knew of: more of them are logged.
     damaged_pages: Cell<usize>,
     /// Containers of which everything up to their newest epoch was aggregated, with that epoch.
     done: RefCell<BTreeMap<Uuid, Epoch>>,
-    /// Writers that wait for space.
-    waiting: Cell<usize>,
-    /// All that was history by then, and may go, has gone.
-    exhausted: Cell<Epoch>,
+    /// Containers in which no snapshot was destroyed since their ranges were last aggregated up to their oldest readable epoch.
+    tidied: RefCell<BTreeSet<Uuid>>,
+    weights: Weights,
+    waiters: Waiters,
+    /// A pass holds it, or an order to hollow.
+    working: Rc<Semaphore>,
     /// The services did not say what may go: they are starting, or stopping.
     is_alone: Cell<bool>,
     /// The last pass was cut short, for whatever reason.
@@ -81,11 +80,12 @@ pub(crate) struct History {
 impl Default for History {
     fn default() -> Self {
         Self {
-            keep_ms_max: Cell::new(u64::MAX),
             damaged_pages: Cell::new(0),
             done: RefCell::default(),
-            waiting: Cell::new(0),
-            exhausted: Cell::new(Epoch::ZERO),
+            tidied: RefCell::default(),
+            weights: Weights::default(),
+            waiters: Waiters::default(),
+            working: Semaphore::new(1),
             is_alone: Cell::new(false),
             has_failed: Cell::new(false),
             passed: Notify::new(),
@@ -95,59 +95,12 @@ impl Default for History {
     }
 }
 
-/// How much room a pool has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Room {
-    Plenty,
-    Enough,
-    Short,
-}
-
-impl Room {
-    fn of(bytes: u64, free: u64) -> Self {
-        match free {
-            free if free < bytes / SHORT_PART => Self::Short,
-            free if free > bytes / PLENTY_PART => Self::Plenty,
-            _ => Self::Enough,
-        }
-    }
-
-    /// That of a pool: of the space that its tiers share, or of the tier with the least room.
-    fn of_pool(usage: &Usage) -> Self {
-        let arena = Self::of(usage.arena_bytes, usage.arena_bytes_free);
-        match usage {
-            Usage { shared_bytes: 0, block_bytes: 0, .. } => arena,
-            Usage { shared_bytes: 0, .. } => arena.and(Self::of(usage.block_bytes, usage.block_bytes_free)),
-            _ => Self::of(usage.shared_bytes, usage.arena_bytes_free),
-        }
-    }
-
-    /// The lesser of two.
-    fn and(self, other: Self) -> Self {
-        match (self, other) {
-            (Self::Short, _) | (_, Self::Short) => Self::Short,
-            (Self::Plenty, other) => other,
-            (Self::Enough, _) => Self::Enough,
-        }
-    }
-}
-
-/// How much of the past there is room for, after a pass that found this much room.
-fn next_bound(keep_ms: u64, room: Room) -> u64 {
-    match room {
-        Room::Short if keep_ms < KEEP_MS_LEAST => 0,
-        Room::Short => keep_ms.min(KEEP_MS_FIRST) / 2,
-        Room::Enough => keep_ms,
-        Room::Plenty if keep_ms >= KEEP_MS_FIRST => u64::MAX,
-        Room::Plenty => keep_ms.max(KEEP_MS_LEAST) * 2,
-    }
-}
-
 impl History {
     /// Says once that space gets short, although no history is left that could go.
-    fn report(&self, pool: Uuid, target: u32, room: Room) {
-        match room {
-            Room::Short if self.keep_ms_max.get() == 0 && !self.has_warned.replace(true) => {
+    fn report(&self, pool: Uuid, target: u32, fill: Fill) {
+        let stays_short = self.waiters.at_floor(fill).is_some_and(|fill| fill.room() == Room::Short);
+        match fill.room() {
+            Room::Short if stays_short && !self.has_warned.replace(true) => {
                 tracing::warn!(%pool, target, "less than an eighth of a target is free; remove something, or see dmg pool resize and dmg pool extend");
             }
             Room::Plenty => self.has_warned.set(false),
@@ -163,12 +116,16 @@ impl History {
     /// A container has to be looked at again: less of it is to be kept.
     pub fn look_again(&self, container: Uuid) {
         self.done.borrow_mut().remove(&container);
+        self.tidied.borrow_mut().remove(&container);
+        self.weights.look_again(container..=container);
         self.advised.void(container);
     }
 
     /// The same of every container.
     pub fn look_again_at_all(&self) {
         self.done.borrow_mut().clear();
+        self.tidied.borrow_mut().clear();
+        self.weights.look_again(..);
         self.advised.void_all();
     }
 }
@@ -182,6 +139,10 @@ pub struct AgingUsage {
     pub failures: u64,
     /// Bytes of small extents that have moved from the heap to the block tier.
     pub gathered_bytes: u64,
+    /// Bytes of large dead files that have gone early, for lack of space.
+    pub hollowed_bytes: u64,
+    /// Bytes of history whose moments have gone early, because a vpool was short of space.
+    pub cut_bytes: u64,
 }
 
 impl AgingUsage {
@@ -190,6 +151,8 @@ impl AgingUsage {
             aggregations: self.aggregations + other.aggregations,
             failures: self.failures + other.failures,
             gathered_bytes: self.gathered_bytes + other.gathered_bytes,
+            hollowed_bytes: self.hollowed_bytes + other.hollowed_bytes,
+            cut_bytes: self.cut_bytes + other.cut_bytes,
         }
     }
 }
@@ -199,15 +162,29 @@ struct Pass<'a, E: Env> {
     pool: Uuid,
     vpool: &'a Pool<E>,
     history: &'a History,
-    keep_ms_max: u64,
     /// Somebody waits for its end.
     is_urgent: bool,
 }
 
+/// Which ranges of a container are asked for.
+#[derive(Clone, Copy)]
+enum Ranges {
+    /// Those that its properties and quotas no longer keep.
+    Expired,
+    /// All that may go.
+    All,
+    /// Those in which dead files may lose their data.
+    Hollow,
+}
+
 impl<E: Env> Pass<'_, E> {
     /// The question about the ranges of a container that end `after` an epoch.
-    fn question(&self, container: Uuid, now: Epoch, after: Epoch) -> Routine {
-        let subject = Subject::History { keep_ms_max: self.keep_ms_max, now, after };
+    fn question(&self, (container, ranges): (Uuid, Ranges), now: Epoch, after: Epoch) -> Routine {
+        let subject = match ranges {
+            Ranges::Expired => Subject::History { keep_ms_max: u64::MAX, now, after },
+            Ranges::All => Subject::History { keep_ms_max: 0, now, after },
+            Ranges::Hollow => Subject::Hollow { now, after },
+        };
         Routine { pool: self.pool, container, subject }
     }
 }
@@ -217,6 +194,13 @@ struct Changed<E: Env> {
     store: Container<E>,
     newest: Epoch,
     transactions: Rc<Transactions>,
+}
+
+impl<E: Env> Changed<E> {
+    /// The last epoch that aging may touch. A transaction that holds keys gets a later one, and has to find it.
+    fn last_unheld(&self) -> Epoch {
+        self.transactions.holds.oldest(self.store.uuid()).map_or(Epoch::MAX, |oldest| Epoch(oldest.0 - 1))
+    }
 }
 
 /// The aging of one target.
@@ -290,6 +274,8 @@ impl<E: Env> Aging<E> {
                 history.advised.void(container);
             }
             history.advised.await_turn(container, self.shared.epoch_now()?).await;
+            // The snapshot may keep some of what was weighed.
+            history.weights.look_again(container..=container);
         }
         Ok(())
     }
@@ -309,35 +295,6 @@ impl<E: Env> Aging<E> {
         Ok(())
     }
 
-    /// Waits until more history is gone, after a change has found no space. False: there is none left to give back.
-    pub async fn make_room(&self, pool: Uuid, patience: &Patience) -> bool {
-        // Only its disk can end a stall, and no history must go for it.
-        if self.pools.vpool(pool).is_ok_and(|vpool| vpool.failure().is_some()) {
-            return false;
-        }
-        if self.handles.drop_staged(pool) {
-            return true;
-        }
-        let (Some(history), Ok(now)) = (self.history_of(pool), self.shared.epoch_now()) else { return false };
-        let since = patience.0.get().unwrap_or(now);
-        let has_waited = patience.0.replace(Some(since)).is_some();
-        if history.exhausted.get() >= since {
-            return false;
-        }
-        let _waiting = Waiting::begin(&history);
-        // If no history is kept, only time lets more go.
-        if has_waited && history.keep_ms_max.get() == 0 {
-            self.env.clock().sleep_until(self.env.clock().now() + REST).await;
-            // A pool that was closed meanwhile gets no more passes.
-            if !self.history_of(pool).is_some_and(|present| Rc::ptr_eq(&present, &history)) {
-                return false;
-            }
-        }
-        self.pools_changed();
-        history.passed.notified().await;
-        !history.is_alone.get()
-    }
-
     /// Ages the pools of a target for ever.
     pub async fn run(self: Rc<Self>) {
         let mut is_urgent = false;
@@ -350,12 +307,12 @@ impl<E: Env> Aging<E> {
                 let is_alone = |refusal: &Refusal| refusal.status == Status::TRY_AGAIN;
                 history.is_alone.set(matches!(&passed, Some(Err(refusal)) if is_alone(refusal)));
                 history.has_failed.set(matches!(passed, Some(Err(_))));
-                if let Some(Ok(room)) = passed {
-                    history.report(pool, self.env.core().0, room);
+                if let Some(Ok(fill)) = passed {
+                    history.report(pool, self.env.core().0, fill);
                 }
                 match passed {
-                    None | Some(Ok(Room::Plenty)) => {}
-                    Some(Ok(_)) => next = PERIOD_SHORT,
+                    Some(Ok(fill)) if fill.room() != Room::Plenty => next = PERIOD_SHORT,
+                    None | Some(Ok(_)) => {}
                     Some(Err(refusal)) => {
                         self.count(|usage| usage.failures += 1);
                         tracing::debug!(%pool, target = self.env.core().0, error = refusal.message, "history was not aggregated");
@@ -391,14 +348,12 @@ impl<E: Env> Aging<E> {
         (pool, vpool): (Uuid, &Pool<E>),
         history: &History,
         is_urgent: bool,
-    ) -> Result<Room, Refusal> {
-        let begun = self.shared.epoch_now()?;
-        let room_before = room_of(vpool).await?;
-        let wanted = if history.waiting.get() > 0 { Room::Short } else { room_before };
-        let keep_ms_max = next_bound(history.keep_ms_max.get(), wanted);
-        history.keep_ms_max.set(keep_ms_max);
-        let (pass, mut batch) = (Pass { pool, vpool, history, keep_ms_max, is_urgent }, Vec::new());
-        for container in vpool.paged(|| vpool.containers()).await? {
+    ) -> Result<Fill, Refusal> {
+        let _working = history.working.acquire().await;
+        let (pass, mut batch) = (Pass { pool, vpool, history, is_urgent }, Vec::new());
+        let containers = vpool.paged(|| vpool.containers()).await?;
+        history.weights.keep_only(&containers);
+        for container in containers {
             if self.env.scheduler().should_yield() {
                 self.env.scheduler().yield_now().await;
             }
@@ -411,6 +366,7 @@ impl<E: Env> Aging<E> {
             }
         }
         self.age_all(&pass, batch).await?;
+        let relief = Box::pin(self.shed(&pass)).await?;
         let damaged = vpool.damaged_pages();
         if damaged.len() > history.damaged_pages.replace(damaged.len()) {
             let (target, pages, first) = (self.env.core().0, damaged.len(), damaged[0]);
@@ -419,25 +375,29 @@ impl<E: Env> Aging<E> {
         // What was freed on the block tier can be used again once that is on media.
         let _ = vpool.flush().await?;
         vpool.give_back().await?;
-        if keep_ms_max == 0 {
-            // What is younger than two ticks stays in any case.
-            history.exhausted.set(Epoch(begun.0.saturating_sub(3 * TICK_MS)));
-        }
-        room_of(vpool).await
+        history.waiters.note(relief);
+        Fill::of(vpool).await
     }
 
-    async fn if_changed(&self, pass: &Pass<'_, E>, container: Uuid) -> Result<Option<Changed<E>>, Refusal> {
+    async fn open(&self, pass: &Pass<'_, E>, container: Uuid) -> Result<Changed<E>, Refusal> {
         let transactions = self.pools.transactions(pass.pool)?;
         let store = pass.vpool.paged(|| pass.vpool.container_open(container)).await?;
         let newest = pass.vpool.paged(|| store.newest()).await?;
-        let is_done = newest == Epoch::ZERO || pass.history.done.borrow().get(&container) == Some(&newest);
-        Ok((!is_done).then_some(Changed { store, newest, transactions }))
+        Ok(Changed { store, newest, transactions })
+    }
+
+    async fn if_changed(&self, pass: &Pass<'_, E>, container: Uuid) -> Result<Option<Changed<E>>, Refusal> {
+        let changed = self.open(pass, container).await?;
+        let is_done = pass.history.done.borrow().get(&container) == Some(&changed.newest);
+        Ok((changed.newest > Epoch::ZERO && !is_done).then_some(changed))
     }
 
     /// Asks about some containers at once, and aggregates one after the other.
     async fn age_all(&self, pass: &Pass<'_, E>, batch: Vec<Changed<E>>) -> Result<(), Refusal> {
         let (containers, now) = (batch.iter().map(|changed| changed.store.uuid()), self.shared.epoch_now()?);
-        let routines = Vec::from_iter(containers.clone().map(|uuid| pass.question(uuid, now, Epoch::ZERO)));
+        let routines = Vec::from_iter(
+            containers.clone().map(|uuid| pass.question((uuid, Ranges::Expired), now, Epoch::ZERO)),
+        );
         pass.history.advised.expect(containers);
         let answers = self.shared.ask_all(&routines, pass.is_urgent).await?;
         for (changed, advice) in batch.iter().zip(answers) {
@@ -449,11 +409,11 @@ impl<E: Env> Aging<E> {
         Ok(())
     }
 
-    /// All ranges of a container that may be aggregated. Asks for those that the `first` answer lacks.
+    /// Ranges of a container, oldest first. Asks for those that the `first` answer lacks.
     async fn ranges(
         &self,
         pass: &Pass<'_, E>,
-        container: Uuid,
+        about: (Uuid, Ranges),
         mut first: Option<Result<Advice, Refusal>>,
     ) -> Result<Vec<EpochRange>, Refusal> {
         let mut ranges: Vec<EpochRange> = Vec::new();
@@ -462,7 +422,7 @@ impl<E: Env> Aging<E> {
             let advice = match first.take() {
                 Some(advice) => advice,
                 None => {
-                    let question = [pass.question(container, self.shared.epoch_now()?, after)];
+                    let question = [pass.question(about, self.shared.epoch_now()?, after)];
                     self.shared.ask_all(&question, true).await?.swap_remove(0)
                 }
             };
@@ -483,118 +443,71 @@ impl<E: Env> Aging<E> {
         changed: &Changed<E>,
         advice: Result<Advice, Refusal>,
     ) -> Result<(), Refusal> {
-        let Pass { pool, vpool, history, .. } = *pass;
-        let Changed { ref store, newest, ref transactions } = *changed;
-        let container = store.uuid();
+        let (history, container) = (pass.history, changed.store.uuid());
         let (_turn, is_valid) = history.advised.begin_turn(container, self.shared.epoch_now()?);
-        let mut ranges = self.ranges(pass, container, is_valid.then_some(advice)).await?;
-        let mut is_whole = ranges.last().is_some_and(|range| range.high >= newest);
+        let mut ranges = self.ranges(pass, (container, Ranges::Expired), is_valid.then_some(advice)).await?;
+        let is_whole = ranges.last().is_some_and(|range| range.high >= changed.newest);
+        let oldest = changed.store.oldest_readable()?;
+        if ranges.last().map_or(Epoch(1), |range| range.high) < oldest
+            && self.shared.has_feature_level(shedding::FEATURE_LEVEL)
+            && history.tidied.borrow_mut().insert(container)
+        {
+            // History was cut beyond the expired ranges. A snapshot that was destroyed there would keep its data until they reach it.
+            let tidy = async {
+                let all = self.ranges(pass, (container, Ranges::All), None).await?;
+                self.aggregate(pass, changed, &all, oldest).await
+            };
+            tidy.await.inspect_err(|_| _ = history.tidied.borrow_mut().remove(&container))?;
+        }
         // The target's own records, such as those of ended uses, lie in the oldest epoch. They go however much history is kept.
-        let oldest = store.oldest_readable()?;
         if ranges.last().is_some_and(|range| range.high < oldest) {
             ranges.push(EpochRange { low: oldest, high: oldest });
         }
-        for range in &ranges {
-            // The next opening of the vpool has other holds.
-            if transactions.phase() == Phase::Closed {
-                return Ok(());
-            }
-            // A transaction that holds keys gets an epoch of this time or later, and has to find it.
-            let high = match transactions.holds.oldest(container) {
-                Some(oldest) if oldest <= range.high => Epoch(oldest.0 - 1),
-                _ => range.high,
-            };
-            if high < range.low {
-                return Ok(());
-            }
-            is_whole &= high == range.high;
-            let before = vpool.paged(|| store.usage()).await?.data_bytes;
-            match store.aggregate_noting(EpochRange { low: range.low, high }, OWN_CLASS).await {
-                Ok(_) => self.count(|usage| usage.aggregations += 1),
-                Err(Error::NotFound(_)) => return Ok(()),
-                Err(error) => return Err(error.into()),
-            }
-            let freed = before.saturating_sub(vpool.paged(|| store.usage()).await?.data_bytes);
-            if let Some(open) = self.pools.open.borrow().get(&pool) {
-                open.accounts.borrow_mut().give_back(container, freed);
-            }
-        }
-        if is_whole && history.advised.is_valid(container) {
-            history.done.borrow_mut().insert(container, newest);
+        if self.aggregate(pass, changed, &ranges, Epoch::MAX).await?
+            && is_whole
+            && history.advised.is_valid(container)
+        {
+            history.done.borrow_mut().insert(container, changed.newest);
         }
         Ok(())
     }
-}
 
-/// Since when a change has found no space.
-#[derive(Default)]
-pub(crate) struct Patience(Cell<Option<Epoch>>);
-
-/// A writer that waits for space.
-struct Waiting<'a>(&'a History);
-
-impl<'a> Waiting<'a> {
-    fn begin(history: &'a History) -> Self {
-        history.waiting.set(history.waiting.get() + 1);
-        Self(history)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.set(self.0.waiting.get() - 1);
-    }
-}
-
-/// How much room a pool has.
-async fn room_of<E: Env>(vpool: &Pool<E>) -> Result<Room, Refusal> {
-    Ok(Room::of_pool(&vpool.paged(|| vpool.usage()).await?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_oldest_history_goes_first_and_comes_back_when_there_is_room() {
-        let mut keep_ms = u64::MAX;
-        let mut passes = 0;
-        while keep_ms > 0 {
-            let next = next_bound(keep_ms, Room::Short);
-            assert!(next < keep_ms, "{next} after {keep_ms}");
-            keep_ms = next;
-            passes += 1;
+    /// Aggregates ranges up to `until`, within the container's turn. Returns whether it has come to their end.
+    async fn aggregate(
+        &self,
+        pass: &Pass<'_, E>,
+        changed: &Changed<E>,
+        ranges: &[EpochRange],
+        until: Epoch,
+    ) -> Result<bool, Refusal> {
+        let (vpool, store) = (pass.vpool, &changed.store);
+        for range in ranges {
+            let clipped = |high: Epoch| EpochRange { high: high.min(changed.last_unheld()), ..*range };
+            let part = clipped(range.high.min(until));
+            pass.history.weights.expire(store, part).await;
+            // Time may have passed. The next opening of the vpool has other holds.
+            let part = clipped(part.high);
+            if part.is_empty() || changed.transactions.phase() == Phase::Closed {
+                return Ok(false);
+            }
+            let before = vpool.paged(|| store.usage()).await?.data_bytes;
+            match store.aggregate_noting(part, OWN_CLASS).await {
+                Ok(_) => self.count(|usage| usage.aggregations += 1),
+                Err(Error::NotFound(_)) => return Ok(false),
+                Err(error) => return Err(error.into()),
+            }
+            let freed = before.saturating_sub(vpool.paged(|| store.usage()).await?.data_bytes);
+            self.give_back(pass, store.uuid(), freed);
+            if part != *range {
+                return Ok(false);
+            }
         }
-        assert!(passes < 40, "{passes} passes until everything is given back");
-        assert_eq!(next_bound(0, Room::Short), 0);
-        assert_eq!(next_bound(5000, Room::Enough), 5000);
-        while keep_ms < u64::MAX {
-            let next = next_bound(keep_ms, Room::Plenty);
-            assert!(next > keep_ms, "{next} after {keep_ms}");
-            keep_ms = next;
+        Ok(true)
+    }
+
+    fn give_back(&self, pass: &Pass<'_, E>, container: Uuid, bytes: u64) {
+        if let Some(open) = self.pools.open.borrow().get(&pass.pool) {
+            open.accounts.borrow_mut().give_back(container, bytes);
         }
-    }
-
-    #[test]
-    fn the_tier_with_the_least_room_counts() {
-        let (plenty, enough, short) = (Room::of(800, 300), Room::of(800, 150), Room::of(800, 99));
-        assert_eq!((plenty, enough, short), (Room::Plenty, Room::Enough, Room::Short));
-        assert_eq!(plenty.and(enough), Room::Enough);
-        assert_eq!(enough.and(short), Room::Short);
-        assert_eq!(plenty.and(plenty), Room::Plenty);
-    }
-
-    #[test]
-    fn tiers_that_share_their_space_count_as_one() {
-        let (arena_bytes_free, block_bytes_free) = (300, 300);
-        let apart = Usage {
-            arena_bytes: 8000,
-            arena_bytes_free,
-            block_bytes: 800,
-            block_bytes_free,
-            ..Usage::default()
-        };
-        assert_eq!(Room::of_pool(&apart), Room::Short);
-        assert_eq!(Room::of_pool(&Usage { shared_bytes: 1000, ..apart }), Room::Plenty);
     }
 }

@@ -4,10 +4,16 @@
 //!
 //! * A file gets its name only when it is whole. It is a new file, because the data of a removed one may still be being freed.
 //! * What is as it was is left alone, so a second run does only what the first has left. So is what the past does not have.
+//! * A file whose data history has dropped is left out, and named at the end.
+
+mod undelete;
 
 use std::{cell::RefCell, path::Path, rc::Rc};
 
-use daos_dsp::{Changes, Directory, File, FileType, Fs, FsError, Inode, Kind, NewEntry, Presence, Visited};
+use daos_dsp::{
+    Changes, Directory, File, FileType, Fs, FsError, Inode, Kind, NewEntry, Presence, Visited,
+    history::is_gone,
+};
 use daos_dsr::client::Anchor;
 use daos_types::{Epoch, ObjectId};
 use daos_xstream::{Env, IoBuffer, both, boxed, join_all};
@@ -20,8 +26,12 @@ use super::{
     originals,
 };
 use crate::{Container, DaosError, Objects};
+pub use undelete::Undelete;
 
 type Folder<E> = Directory<Objects<E>>;
+
+/// Why a file of the past is not restored.
+pub const DROPPED: &str = "history no longer has its data";
 
 /// What a restore does at one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,10 +61,23 @@ struct Walk<E: Env> {
     /// Folders whose entries are still to be done.
     found: RefCell<Vec<Level<E>>>,
     visited: Visited,
+    /// Paths that were left out, each with the reason.
+    left: RefCell<Vec<(Vec<u8>, String)>>,
 }
 
 /// A folder of the past, its counterpart unless that is only planned, and the path of that.
 type Level<E> = (Folder<E>, Option<Folder<E>>, Vec<u8>);
+
+/// How things stand at the name of a file that is made.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// Nothing was seen there. What has come since is replaced.
+    Free,
+    /// Something is there, and is replaced in one step.
+    Taken,
+    /// Nothing was seen there. What has come since stays, and the call fails.
+    Kept,
+}
 
 /// An entry of either time.
 struct Found<E: Env> {
@@ -96,7 +119,7 @@ impl<E: Env> Restore<E> {
 
     /// Tells `planner` of each path that a [run](Self::run) would change. Fails where a folder is in the place of a file.
     pub async fn plan(&self, planner: impl FnMut(&[u8], Step) + 'static) -> Result<(), CopyError> {
-        let walk = self.walk(Some(Box::new(planner)), |_| {});
+        let walk = Walk::new(&self.container, &self.present, Some(Box::new(planner)), |_| {});
         let walked = self.start(&walk).await;
         walk.job.finish(walked).await.map(drop)
     }
@@ -104,30 +127,14 @@ impl<E: Env> Restore<E> {
     /// Restores it, in a container that is open for writing. `report` is called after every file. In a transactional container it
     /// is one commit, and a failure commits nothing.
     pub async fn run(&self, report: impl FnMut(&Progress) + 'static) -> Result<Progress, CopyError> {
-        let walk = self.walk(None, report);
+        let walk = Walk::new(&self.container, &self.present, None, report);
         let walked = self.start(&walk).await;
         if self.present.is_timed() {
-            return commit(&walk.job, walked, shown(&self.to)).await;
+            return walk.end(walked, &self.to).await;
         }
         // A file that could not be read has taken the place of the present one.
         walk.job.finish(walked).await?;
         commit(&walk.job, Ok(()), shown(&self.to)).await
-    }
-
-    fn walk(&self, planner: Option<Planner>, report: impl FnMut(&Progress) + 'static) -> Rc<Walk<E>> {
-        // Each file keeps its owner and its container, so its privileges mean what they meant.
-        let job = Job::new(
-            self.container.env(),
-            &self.present,
-            (CopyOptions::default(), Trust::Trusted),
-            Box::new(report),
-        );
-        Rc::new(Walk {
-            job,
-            planner: planner.map(RefCell::new),
-            found: RefCell::default(),
-            visited: Visited::default(),
-        })
     }
 
     #[boxed]
@@ -206,6 +213,44 @@ async fn find<E: Env>(folder: Option<&Folder<E>>, name: &[u8]) -> Result<Option<
 }
 
 impl<E: Env> Walk<E> {
+    fn new(
+        container: &Container<E>,
+        present: &Fs<Objects<E>>,
+        planner: Option<Planner>,
+        report: impl FnMut(&Progress) + 'static,
+    ) -> Rc<Self> {
+        // Each file keeps its owner and its container, so its privileges mean what they meant.
+        let job =
+            Job::new(container.env(), present, (CopyOptions::default(), Trust::Trusted), Box::new(report));
+        let (found, visited, left) = Default::default();
+        Rc::new(Self { job, planner: planner.map(RefCell::new), found, visited, left })
+    }
+
+    /// Ends a run in a timed container.
+    async fn end(&self, walked: Result<(), CopyError>, path: &[u8]) -> Result<Progress, CopyError> {
+        let (done, mut left) = (commit(&self.job, walked, shown(path)).await?, self.left.take());
+        left.sort_unstable();
+        if left.is_empty() { Ok(done) } else { Err(CopyError::Partial { done, left }) }
+    }
+
+    /// Leaves a path out if it has failed because history has dropped its data.
+    fn unless_dropped(&self, path: &[u8], outcome: Result<(), CopyError>) -> Result<(), CopyError> {
+        match outcome {
+            Err(CopyError::Container { error, .. }) if is_gone(&error) && self.job.fs.is_timed() => {
+                self.left.borrow_mut().push((path.to_vec(), DROPPED.to_owned()));
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn count(&self, old: &Found<E>) {
+        self.job.done(|progress| match old.original.kind {
+            Kind::Symlink => progress.links += 1,
+            _ => (progress.files, progress.bytes) = (progress.files + 1, progress.bytes + old.inode.size),
+        });
+    }
+
     /// Whether a step is to be carried out now.
     fn takes(&self, path: &[u8], step: Step) -> bool {
         self.planner.as_ref().map(|planner| planner.borrow_mut()(path, step)).is_none()
@@ -335,17 +380,22 @@ impl<E: Env> Walk<E> {
             }
         }
         let step = match &now {
-            Some(now) => (!self.is_same(&old, now).await.map_err(failed)?).then_some(Step::Replace),
+            Some(now) => match self.is_same(&old, now).await {
+                Err(error) if is_gone(&error) => Some(Step::Replace),
+                is_same => (!is_same.map_err(failed)?).then_some(Step::Replace),
+            },
             None => Some(Step::Make),
         };
         let (takes, Some(parent)) = (step.is_some_and(|step| self.takes(&path, step)), parent) else {
             return Ok(());
         };
-        if takes && self.put(&old, (parent, name), now.is_some(), shown(&path)).await? {
-            job.done(|progress| match old.original.kind {
-                Kind::Symlink => progress.links += 1,
-                _ => (progress.files, progress.bytes) = (progress.files + 1, progress.bytes + old.inode.size),
-            });
+        if takes {
+            let place = if now.is_some() { Place::Taken } else { Place::Free };
+            match self.put(&old, (parent, name), place, shown(&path)).await {
+                Ok(true) => self.count(&old),
+                Ok(false) => {}
+                Err(error) => return self.unless_dropped(&path, Err(error)),
+            }
         }
         turn.iter().for_each(|turn| turn.note((parent.clone(), name.to_vec())));
         Ok(())
@@ -392,7 +442,7 @@ impl<E: Env> Walk<E> {
         &self,
         old: &Found<E>,
         (parent, name): (&Folder<E>, &[u8]),
-        replaces: bool,
+        place: Place,
         path: &Path,
     ) -> Result<bool, CopyError> {
         let (job, failed) = (&self.job, |error| container(path, error));
@@ -418,8 +468,8 @@ impl<E: Env> Walk<E> {
             None => None,
         };
         // The name is always the same, so the next run removes what a killed one has left.
-        let beside =
-            (replaces && is_timed).then(|| import::name_beside(name, xxhash_rust::xxh3::xxh3_64(name)));
+        let beside = (place == Place::Taken && is_timed)
+            .then(|| import::name_beside(name, xxhash_rust::xxh3::xxh3_64(name)));
         let first_name = beside.as_deref().unwrap_or(name);
         let make = async || match (&unnamed, original.kind) {
             (Some(made), _) => made.link(parent, first_name).await.map(|()| None),
@@ -428,7 +478,11 @@ impl<E: Env> Walk<E> {
             }
             (None, _) => parent.make(first_name, original).await.map(|_| None),
         };
-        let named = import::replace(parent, first_name, make).await.map_err(failed)?;
+        let named = match place {
+            Place::Kept => make().await,
+            Place::Free | Place::Taken => import::replace(parent, first_name, make).await,
+        };
+        let named = named.map_err(failed)?;
         if let Some(made) = &named
             && !fill(made).await?
         {
