@@ -2,9 +2,10 @@
 # The engines' page in a browser: scripts/page.sh [FOLDER]
 #
 # A system of three engines is idle, then busy, then one engine is killed. Each time the page has to say so. With FOLDER pictures of it are
-# put there, in light and dark, and as a phone shows it. CLUSTER_PROFILE=dev uses a build without optimisation.
+# put there, in light and dark, and as a phone shows it. Last, that state is shown with 1,000 engines.
+# CLUSTER_PROFILE=dev uses a build without optimisation.
 set -euo pipefail
-case ${1:-} in -h | --help) sed -n '2,5s/^# \{0,1\}//p' "$0" && exit ;; esac
+case ${1:-} in -h | --help) sed -n '2,6s/^# \{0,1\}//p' "$0" && exit ;; esac
 if [ $# -gt 0 ]; then mkdir -p "$1" && pictures=$(cd "$1" && pwd); fi
 cd "$(dirname "$0")/.."
 scripts/install.sh chromium fonts-dejavu-core
@@ -72,4 +73,16 @@ picture phone 500 1200
 cluster kill 1
 shows "engine 1 does not answer" "engine 1: " "lack a replica" "does not answer: the system goes on without it"
 picture degraded 1200 1150
-echo "the page shows an idle system, a busy one, and one without an engine"
+
+cp -r engine/src/page "$folder/large"
+mv "$folder/large/page.html" "$folder/large/index.html"
+curl --silent --fail "http://localhost:$port/state.json" | jq --compact-output '.samples = [] | .system.engines = [range(1000) | {
+    rank: ., serves: (. % 400 != 17), leads: (. == 0), state: (if . % 400 == 17 then "excluded" else "joined" end),
+    machine: "rack\(. / 20 | floor)/node\(.), 10.0.\(. / 250 | floor).\(. % 250):10001"}]' >"$folder/large/state.json"
+python3 -u -m http.server --bind 127.0.0.1 --directory "$folder/large" 0 >"$folder/server.log" 2>&1 &
+for _ in {1..100}; do port=$(grep -oP 'port \K\d+' "$folder/server.log") && break || sleep 0.1; done
+shows "997 joined · 3 excluded" "rack40/node817"
+rows=$(grep -o 'class="row"' "$folder/page.html" | wc -l)
+[ "$rows" -le 40 ] || { echo "the page has $rows rows for 1,000 engines" >&2 && exit 1; }
+picture large 1200 1150
+echo "the page shows an idle system, a busy one, one without an engine, and a large one"

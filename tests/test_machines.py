@@ -10,21 +10,23 @@ from configured import Configured
 
 def test_query_check_and_events_name_the_machine_of_a_dead_engine(cluster):
     cluster.start(3)
+    # The leader shows its own machine before that is stored.
+    rank = (cluster.json("dmg", "system", "leader-query")["leader"] + 2) % 3
 
     def machine():
-        return cluster.json("dmg", "system", "query")["members"][2]["machine"] or {}
+        return cluster.json("dmg", "system", "query")["members"][rank]["machine"] or {}
 
     wait_until("the engine has described its machine", lambda: machine().get("host"))
     known = machine()
     assert known["host"] == socket.gethostname() and known["address"].startswith("127.0.0.1:") and known["targets"] == 1
-    cluster.control("kill", 2)
+    cluster.control("kill", rank)
 
     def line(command, words):
         lines = cluster.run("dmg", "system", command, check=False).stdout.splitlines()
         return next((line for line in lines if words in line and known["address"] in line), "")
 
     for command in ("events", "check"):
-        named = wait_until(f"{command} names it", lambda command=command: line(command, "engine 2 does not answer"))
+        named = wait_until(f"{command} names it", lambda command=command: line(command, f"engine {rank} does not answer"))
         assert named.endswith(f"{known['fault_path']}, {known['address']}]") and known["host"] in named
     assert known["version"] in wait_until("the query names it", lambda: line("query", "excluded"))
     assert machine() == known

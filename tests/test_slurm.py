@@ -37,6 +37,12 @@ def test_a_user_without_a_key_runs_c_python_and_a_mount(site):
     assert site.shell("srun daos filesystem cat daos://tank/work/mount-n2", "alice").stdout == "buffered\n"
 
 
+def test_a_mount_names_its_job(site):
+    script = "ls $DAOS_JOB_DIR/tank/work >/dev/null; dmg client list --job $SLURM_JOB_ID"
+    assert "dfuse" in site.shell(f"srun --comment=daos=tank/work sh -ec '{script}'", "alice").stdout
+    await_cleanup(site)
+
+
 def test_a_new_group_counts_in_the_next_job(site):
     site.shell("groupadd --gid 41100 physics")
     site.shell("srun daos container update-acl --entry A:G:41100@:rw tank work", "alice")

@@ -327,6 +327,8 @@ def upgrade(cluster: MixedCluster) -> None:
         save_checkpoints(old)
         assert new.json("daos", "container", "query", "tight", "job")["whole_from"] > 0, "large files do not go first"
         assert cluster.have_led == {"old", "new"}, f"only {cluster.have_led} engines have led beside the others"
+        clients = new.json("dmg", "client", "list")["clients"]
+        assert len(clients) >= len(writers) and all(one["process"] is None for one in clients), clients
         assert all(hand_over()), "a mount was not handed over"
         check()
         holding.close()
@@ -340,6 +342,12 @@ def upgrade(cluster: MixedCluster) -> None:
             writer.wait_for_changes()
         writer.compare(reading)
     print("old and new clients read what the others have written", flush=True)
+    with old.mounted("tank/by-old") as point:
+        (point / "before").touch()
+        new.run("dmg", "client", "evict", "--user", 0)
+        assert old.run("touch", point / "after", check=False).returncode, "an old mount has outlasted its eviction"
+        new.run("dmg", "client", "unblock", "--user", 0)
+        (point / "before").unlink()
 
     for rank in RANKS:
         cluster.control("kill", rank)

@@ -427,8 +427,12 @@ impl<E: Env> Client<E> {
         pool: &str,
         capabilities: Capabilities,
     ) -> Result<Pool<E>, DaosError> {
-        let handle = self.service.pool_connect(name(pool)?, capabilities).await?;
-        Ok(Pool { client: self.clone(), handle })
+        let connected = self.service.pool_connect(name(pool)?, capabilities).await;
+        if connected.as_ref().is_err_and(|error| error.status() == Status::NO_SUCH_PROCEDURE) {
+            // That says which engines to upgrade.
+            self.check_feature_level().await?;
+        }
+        Ok(Pool { client: self.clone(), handle: connected? })
     }
 
     /// A container handle that another process has [packed](Container::to_bytes).

@@ -53,7 +53,7 @@ pub fn stack<E: Env>() {
             apply_flags stored_bytes_of refill write write_at write_bytes write_chunk write_some;
         fs::Fs<Objects<E>>: at clear_marks format lookup mount open_placed path_of_folder release_orphans sync
             create_filled draft edit make_files_dynamic open_and_peek open_with publish scan write_file;
-        fs::Fs<Objects<E>>: inode_of_object lost_version newest_versions removals subfolders;
+        fs::Fs<Objects<E>>: inode_of_object locks_of lost_version newest_versions paths_of_objects removals subfolders;
         fs::Fs<Objects<E>>: account counted_at distrust_sums folder_usage path_of_account quotas quotas_of
             folders_of_linked set_limits stop_accounting;
         fs::accounting::Watch<E>: renew;

@@ -35,6 +35,7 @@
 #[doc(hidden)]
 pub mod agent;
 mod client;
+pub mod clients;
 #[doc(hidden)]
 pub mod compiled;
 mod container;

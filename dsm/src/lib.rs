@@ -5,7 +5,7 @@
 //!
 //! # Parts
 //!
-//! * Sans-IO cores, usable without any world: [`pool_map`], [`epochs`], [`access`].
+//! * Sans-IO cores, usable without any world: [`pool_map`], [`epochs`], [`access`], [`sketch`].
 //! * [`client`]: pools, containers and objects as callers see them.
 //! * [`rpc`]: what travels between the halves, parsed so that what exists is valid.
 //!
@@ -30,6 +30,7 @@ pub mod fault_domains;
 pub mod levels;
 pub mod pool_map;
 pub mod rpc;
+pub mod sketch;
 pub mod timeline;
 
 #[cfg(test)]

@@ -224,6 +224,20 @@ groups:
     annotations:
       summary: 'The disks of {{ $value }} engines are full, or fail'
       description: dmg system check names them. Their writes are refused meanwhile.
+  - alert: DaosEngineSlow
+    expr: sum by (job) (engine_system_findings{kind="slow_engine"}) > 0
+    for: 2m
+    labels: { severity: page }
+    annotations:
+      summary: 'The links of {{ $value }} engines are slow, or overloaded'
+      description: dmg system check names them. All clients that use such an engine wait for it.
+  - alert: DaosDriveSlow
+    expr: sum by (job) (engine_system_findings{kind="slow_drive"}) > 0
+    for: 2m
+    labels: { severity: page }
+    annotations:
+      summary: '{{ $value }} drives are much slower than the others'
+      description: dmg system check names them. All clients that use such a drive wait for it.
   - alert: DaosMetadataReplicaFails
     expr: sum by (job) (engine_system_findings{kind="metadata"}) > 0
     for: 5m

@@ -55,7 +55,6 @@ use crate::{
 mod alerts;
 mod founding;
 mod hardware;
-mod link_test;
 mod mounting;
 mod seats;
 

@@ -118,6 +118,7 @@ pub async fn start(
         grace: HANDLE_GRACE,
         grace_verified: HANDLE_GRACE_VERIFIED,
         scrub: config.scrub,
+        compares_speeds: true,
         founds: config.founds,
         system: system(env, config, revocations)?,
         ..ServiceConfig::default()

@@ -12,12 +12,14 @@ use daos_dsm::{
     rpc::{
         control::{ContainerProperties, Name, PropertiesSet, decode, encode},
         engine::{Asked, Join, Present, Told, procedure},
+        gather::Gathered,
         hosting::HostOrder,
         long, module,
         object::EPOCH_NOW,
         redundancy::Redundancy,
         sizes::PoolSize,
         target::{Advice, Answer, Held, Order, Question, Space},
+        top::TopBy,
     },
 };
 use daos_dsm_base::engines::Engines;
@@ -86,13 +88,15 @@ pub struct Costs {
     pub quota: Cost,
     /// To count the pool's space.
     pub space: Cost,
+    /// To find the busiest jobs.
+    pub top: Cost,
     /// From the death of an engine until others serve its vpools. Without copies: until a client that asks each second knows of it.
     pub loss: Cost,
 }
 
 impl Costs {
     /// Each with its name.
-    pub fn named(&self) -> [(&'static str, Cost); 12] {
+    pub fn named(&self) -> [(&'static str, Cost); 13] {
         [
             ("heartbeats of a second", self.heartbeats),
             ("make a pool", self.create),
@@ -105,6 +109,7 @@ impl Costs {
             ("take a snapshot", self.snapshot),
             ("set a quota", self.quota),
             ("count the space", self.space),
+            ("find the busiest", self.top),
             ("lose an engine", self.loss),
         ]
     }
@@ -138,7 +143,7 @@ impl Service<SimEnv> for Hollow {
     }
 
     fn procedures(&self) -> &'static [(u8, &'static str)] {
-        &[(procedure::ORDER, "order"), (procedure::RELAY, "relay")]
+        &[(procedure::ORDER, "order"), (procedure::RELAY, "relay"), (procedure::GATHER, "gather")]
     }
 
     fn call(&self, request: Request<'_>, responder: Responder<SimEnv>) {
@@ -149,6 +154,15 @@ impl Service<SimEnv> for Hollow {
             let reply = match procedure {
                 procedure::RELAY => match decode::<Vec<_>>(&body) {
                     Ok(orders) => Some(encode(&others.relay(&orders).await)),
+                    Err(_) => None,
+                },
+                procedure::GATHER => match decode(&body) {
+                    Ok(request) => {
+                        let own = Gathered { targets: 1, ..Gathered::default() };
+                        Some(encode(&Gathered::of_all(
+                            others.gather_as_relay(&request).await.into_iter().chain([own]),
+                        )))
+                    }
                     Err(_) => None,
                 },
                 _ => decode::<Told>(&body).ok().map(|told| encode(&answer(&told.order, &heard))),
@@ -375,6 +389,21 @@ impl System {
         Ok([snapshot, quota, space])
     }
 
+    /// One round of `dmg system top`, while the targets measure already.
+    fn measure_top(&self) -> Result<Cost, Stopped> {
+        let ask = || {
+            let services = self.services();
+            self.measure_call(
+                async move { services.top_by(TopBy::Job, Vec::new()).await.expect("an answer") },
+            )
+        };
+        ask()?;
+        self.sim.run_for(JOIN_INTERVAL)?;
+        let (cost, busiest) = ask()?;
+        assert_eq!(busiest.silent_targets, 0, "all engines are counted");
+        Ok(cost)
+    }
+
     fn leader(&self) -> &Node {
         self.nodes[..REPLICAS].iter().max_by_key(|node| node.messages()).expect("one leads")
     }
@@ -423,6 +452,7 @@ pub fn measure_with_copies(engines: usize, rd_fac: u8) -> Result<Costs, Stopped>
     let (_, handle) = measure_open()?;
     let [snapshot, quota, space] = system.measure_rounds(&handle)?;
     let (wide_use, wide_close) = system.measure_use(handle, MANY)?;
+    let top = system.measure_top()?;
     let lost = engines as u32 - 1;
     system.nodes[lost as usize].kill(Loss::Power);
     let state = || {
@@ -459,6 +489,7 @@ pub fn measure_with_copies(engines: usize, rd_fac: u8) -> Result<Costs, Stopped>
         snapshot,
         quota,
         space,
+        top,
         loss,
     })
 }

@@ -9,6 +9,8 @@ pub mod accounts;
 pub mod durations;
 pub mod entries;
 pub mod moments;
+pub mod mount_usage;
+pub mod mounts;
 pub mod output;
 pub mod quotas;
 pub mod system;

@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, ops::Deref, path::PathBuf, time::Duration};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind};
-use daos::{Client, FabricChoice, Label, System};
+use daos::{Client, ClientConfig, DaosError, FabricChoice, Label, System};
 
 use crate::output::Failure;
 
@@ -16,6 +16,22 @@ pub struct SystemArguments {
     pub agent_file: Option<PathBuf>,
     /// Whether the answer is JSON.
     pub json: bool,
+    /// What the program's clients are. No flag of this group sets it.
+    pub role: Role,
+}
+
+/// What a client is to the engines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// It works for its user, and says who it is.
+    #[default]
+    User,
+    /// The same, but it opens containers as an administrator.
+    Backup,
+    /// It works for others, and so belongs to no job.
+    Gateway,
+    /// It says nothing of itself, so it also works while engines are upgraded.
+    Manager,
 }
 
 #[derive(Args)]
@@ -35,13 +51,14 @@ impl FromArgMatches for SystemArguments {
     /// A flag wins over the variable of the other flag. Clap's own conflicts do not tell the two apart.
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let Flags { dir, agent_file, json } = Flags::from_arg_matches(matches)?;
+        let role = Role::default();
         match matches.value_source("dir").cmp(&matches.value_source("agent_file")) {
-            Ordering::Less => Ok(Self { dir: None, agent_file, json }),
+            Ordering::Less => Ok(Self { dir: None, agent_file, json, role }),
             Ordering::Equal if dir.is_some() => Err(clap::Error::raw(
                 ErrorKind::ArgumentConflict,
                 "--dir (DAOS_DIR) cannot be used with --agent-file (DAOS_AGENT_FILE); give one of these flags",
             )),
-            _ => Ok(Self { dir, agent_file: None, json }),
+            _ => Ok(Self { dir, agent_file: None, json, role }),
         }
     }
 
@@ -66,14 +83,26 @@ impl SystemArguments {
         Ok(System::find(self.dir.as_deref().or(self.agent_file.as_deref()))?)
     }
 
+    /// The settings of a client in this role.
+    pub fn config(&self, call_timeout: Option<Duration>) -> Result<ClientConfig, DaosError> {
+        let mut config = daos::client_config(call_timeout)?;
+        match self.role {
+            Role::User => {}
+            Role::Backup => config.as_administrator = true,
+            Role::Gateway => config.description.iter_mut().for_each(|own| own.process.job = None),
+            Role::Manager => config.description = None,
+        }
+        Ok(config)
+    }
+
     /// Connects to the system that the flags, or the environment, name.
     pub fn connect(&self) -> Result<Connected, Failure> {
-        Ok(Connected(Client::connect_to(&self.find()?, FabricChoice::Nearest)?))
+        Ok(Connected(Client::connect_with(&self.find()?, FabricChoice::Nearest, self.config(None)?)?))
     }
 
     /// The same, for calls that are given up after `call_timeout`.
     pub fn connect_within(&self, call_timeout: Duration) -> Result<Client, Failure> {
-        let config = daos::client_config(Some(call_timeout))?;
+        let config = self.config(Some(call_timeout))?;
         Ok(Client::connect_with(&self.find()?, FabricChoice::Nearest, config)?)
     }
 }

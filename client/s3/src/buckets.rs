@@ -32,6 +32,7 @@ use crate::{
         record::Object,
         settings::Settings,
     },
+    usage::{Reporter, start_reporter},
 };
 
 /// The bucket `data--monday` is the snapshot `monday` of `data`. No container is served under such a name, so none can pose as a snapshot.
@@ -47,7 +48,13 @@ fn deleting() -> std::sync::MutexGuard<'static, Vec<Uuid>> {
 }
 
 /// An open container that is closed when it is dropped.
-struct Handle(&'static Gateway, Container);
+struct Handle(&'static Gateway, Container, Rc<Reporter>);
+
+impl Handle {
+    fn new(gateway: &'static Gateway, container: Container) -> Rc<Self> {
+        Rc::new(Self(gateway, container.clone(), start_reporter(gateway, container)))
+    }
+}
 
 impl Drop for Handle {
     fn drop(&mut self) {
@@ -154,6 +161,10 @@ impl Bucket {
                 "the bucket is read-only: a snapshot, a mirror, or in a read-only pool"
             )),
         }
+    }
+
+    pub fn reporter(&self) -> &Rc<Reporter> {
+        &self.handle.2
     }
 
     /// The same bucket with its present settings.
@@ -278,7 +289,7 @@ impl Gateway {
             Err(error) if error.status() == Status::READ_ONLY.0 => open(OpenOptions::READ).await?,
             opened => opened?,
         };
-        Bucket::load(name, &meant, Rc::new(Handle(self, container)), None).await
+        Bucket::load(name, &meant, Handle::new(self, container), None).await
     }
 
     pub async fn create_bucket(&self, key: &S3Key, name: &str) -> Result {
@@ -366,7 +377,7 @@ impl Gateway {
         let claimed = self.claim(export.uuid).await;
         deleting().retain(|other| *other != export.uuid);
         // Nobody else can write now, so no acknowledged object comes after this check.
-        let bucket = Bucket::load(name, &(export, None), Rc::new(Handle(self, claimed?)), None).await?;
+        let bucket = Bucket::load(name, &(export, None), Handle::new(self, claimed?), None).await?;
         bucket.check_empty().await?;
         Ok(self.pool.container_destroy(&bucket.export.uuid.to_string(), true).await?)
     }

@@ -76,8 +76,15 @@ impl Gateway {
             error!(InvalidAccessKeyId, "this key is unknown, revoked or expired; dmg user s3-key makes one")
         };
         let fetch = async |old: Option<_>| {
-            let _turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
-            self.client.s3_key(id).await?.ok_or_else(unknown)
+            let turn = if old.is_none() { Some(self.lookups.acquire().await) } else { None };
+            let found = self.client.s3_key(id).await;
+            drop(turn);
+            // Else the flood of a blocked user would reach the leader.
+            if found.as_ref().is_err_and(|error| error.status() == daos_xstream::rpc::Status::NOT_PERMITTED.0)
+            {
+                self.sleep(Duration::from_secs(1)).await;
+            }
+            found?.ok_or_else(unknown)
         };
         let key = if S3Key::is_id(id) { Some(self.keys.get(self.clock(), id, fetch).await?) } else { None };
         key.filter(|key| key.expires == 0 || key.expires > self.now() as u64).ok_or_else(unknown)

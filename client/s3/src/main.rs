@@ -17,6 +17,7 @@ mod log;
 mod memory;
 mod pace;
 mod store;
+mod usage;
 
 use std::{
     fmt::Display,
@@ -34,6 +35,7 @@ use std::{
 };
 
 use daos_program::output::{Failure, finish, parse};
+use daos_program::system::{Role, SystemArguments};
 use daos_xstream::rpc::Status;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -114,7 +116,8 @@ impl Start {
     ) -> Result<(), Failure> {
         let Self { arguments, tls, stops, lines, ready } = self;
         let _stopper = Stopper(stops.clone());
-        let client = arguments.system.connect_within(ENGINE_TIMEOUT)?;
+        let client = SystemArguments { role: Role::Gateway, ..arguments.system.clone() }
+            .connect_within(ENGINE_TIMEOUT)?;
         let gateway = client.block_on(Gateway::connect(arguments, client.clone(), Log::new(lines))).map_err(
             |error| match Status(error.status()) {
                 Status::NOT_PERMITTED => Failure::new(

@@ -115,9 +115,14 @@ impl<E: Env> Container<E> {
 
     /// Destroys the snapshots whose names begin with `prefix`, except for these.
     async fn release(&self, prefix: &str, except: &[Epoch]) -> Result<(), DaosError> {
+        let as_administrator = self.client().caller().config().as_administrator;
         for snapshot in self.snapshot_list().await? {
             if has_prefix(&snapshot, prefix) && !except.contains(&snapshot.epoch) {
-                self.snapshot_destroy(snapshot.epoch).await?;
+                match self.snapshot_destroy(snapshot.epoch).await {
+                    // It is a user's snapshot, and stays.
+                    Err(error) if as_administrator && error.status() == Status::NOT_PERMITTED.0 => {}
+                    destroyed => destroyed?,
+                }
             }
         }
         Ok(())

@@ -30,3 +30,7 @@ pub const UNGATHERED_QUESTIONS: Defect = Defect::Named("ungathered-questions");
 pub const KEPT_ACCESS: Defect = Defect::Named("kept-access");
 /// An eviction on request is not counted, so its clients resume their handles.
 pub const UNCOUNTED_EVICTION: Defect = Defect::Named("uncounted-eviction");
+/// Targets serve a blocked client until its handles are closed.
+pub const UNTOLD_BLOCK: Defect = Defect::Named("untold-block");
+/// A new leader knows no block of the one before.
+pub const FORGOTTEN_BLOCK: Defect = Defect::Named("forgotten-block");

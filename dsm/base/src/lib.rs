@@ -6,6 +6,7 @@
 //! reserved.rs     containers that no client may reach
 //! engines/        calls to other engines and to the leader
 //! leader.rs       what the parity tier asks of the leader
+//! link_test.rs    the test of a link between two engines
 //! replication/    the contract between DSM and DSR: the table of vpools, its floors, and the replicator of a primary
 //! user_places.rs  equal places for the waiting requests of each user
 //! *_canaries.rs   planted bugs that several crates look for
@@ -16,6 +17,7 @@
 pub mod engines;
 pub mod handle_canaries;
 pub mod leader;
+pub mod link_test;
 pub mod quota_canaries;
 pub mod recent;
 pub mod refusal;

@@ -8,7 +8,7 @@
 //!             f ORDINAL                  ordinal and Floor of a vpool, in systems of several engines
 //!             x ORDINAL RANK             ordinal and Replica of a vpool that has no row yet, in the same
 //!             m PART                     a part of the map, in pools with many targets
-//!             p HANDLE                   PoolHandleRecord; without groups in older pools
+//!             p HANDLE                   PoolHandleRecord; without groups and client in older pools
 //!             c CONTAINER                ContainerRecord
 //!             e CONTAINER                ContainerHce
 //!             h CONTAINER HANDLE         HandleRecord
@@ -40,6 +40,7 @@ use daos_dsm::{
     epochs::HandleEpochs,
     levels::Levels,
     rpc::{
+        clients::ClientDescription,
         control::{ContainerKind, ContainerProperties, History, Label},
         handles::OpenMode,
     },
@@ -98,20 +99,27 @@ pub struct PoolHandleRecord {
     pub identity: Identity,
     /// What it permits.
     pub capabilities: Capabilities,
-    /// The supplementary groups of its user. Read with [`decode_grown`], like the next field.
+    /// The supplementary groups of its user.
     groups: Groups,
     /// The number of supplementary groups if there were too many, otherwise 0.
     ignored_groups: u32,
+    /// What its client has said of itself.
+    pub client: Option<ClientDescription>,
 }
 
 impl PoolHandleRecord {
+    /// What the bytes of its record say. The last three fields came later.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
+        decode(&[bytes, &[0, 0, 0]].concat())
+    }
+
     /// A handle of `user`.
     pub fn new(user: User<'_>, capabilities: Capabilities) -> Self {
         let (groups, ignored_groups) = match user.groups {
             Ok(groups) => (groups.clone(), 0),
             Err(TooManyGroups(count)) => (Groups::default(), count),
         };
-        Self { identity: user.identity, capabilities, groups, ignored_groups }
+        Self { identity: user.identity, capabilities, groups, ignored_groups, client: None }
     }
 
     /// The user who opened it.
@@ -185,12 +193,14 @@ pub struct SnapshotRecord {
     pub request: u64,
     /// If the container's schedule wanted it: for when, in seconds since 1970.
     pub scheduled: Option<u64>,
+    /// It was taken through an [administrator's handle](HandleFlags::is_administrators). Older records end before this.
+    pub is_administrators: bool,
 }
 
 impl SnapshotRecord {
     /// What the bytes of a snapshot's record say. There are none in pools that were made before snapshots had names.
     pub fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
-        if bytes.is_empty() { Ok(Self::default()) } else { decode(bytes) }
+        if bytes.is_empty() { Ok(Self::default()) } else { decode_grown(bytes) }
     }
 }
 
@@ -240,6 +250,7 @@ impl HandleFlags {
     const WITH_MODE: u8 = 16;
     const EXCLUSIVE: u8 = 32;
     const QUIET: u8 = 64;
+    const ADMINISTRATORS: u8 = 128;
 
     /// The flags of a handle.
     pub fn new(shared: bool, automatic: bool) -> Self {
@@ -279,6 +290,16 @@ impl HandleFlags {
     /// See [`OpenMode::is_quiet`].
     pub fn is_quiet(self) -> bool {
         self.0 & Self::QUIET != 0
+    }
+
+    /// See [`as_administrator`](daos_dsm::rpc::handles::OpenTerms::as_administrator).
+    pub fn is_administrators(self) -> bool {
+        self.0 & Self::ADMINISTRATORS != 0
+    }
+
+    /// The same for a handle that is an administrator's.
+    pub fn administrators(self) -> Self {
+        Self(self.0 | Self::ADMINISTRATORS)
     }
 
     /// The same for a handle with this mode.
@@ -431,10 +452,19 @@ mod tests {
     #[test]
     fn pool_handles_stored_by_release_0_1_0_have_no_groups() {
         // User 1000 in group 100, with `rw`.
-        let record: PoolHandleRecord = decode_grown(&[0xe8, 0x07, 100, 3]).expect("an old record");
+        let record = PoolHandleRecord::decode(&[0xe8, 0x07, 100, 3]).expect("an old record");
         assert_eq!(record.identity, Identity { uid: 1000, gid: 100 });
         assert_eq!(record.capabilities.to_string(), "rw");
         assert_eq!(record.user().groups, Ok(&Groups::default()));
+    }
+
+    #[test]
+    fn records_of_release_0_4_0_have_no_client_and_no_administrator() {
+        // The same user, also in group 7.
+        let record = PoolHandleRecord::decode(&[0xe8, 0x07, 100, 3, 1, 7, 0]).expect("an old record");
+        assert_eq!((record.user().groups.map(Groups::ids), &record.client), (Ok(&[7][..]), &None));
+        let snapshot = SnapshotRecord { request: 5, scheduled: Some(6), ..SnapshotRecord::default() };
+        assert_eq!(SnapshotRecord::decode(&[0, 5, 1, 6]), Ok(snapshot));
     }
 
     #[test]

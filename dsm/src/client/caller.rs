@@ -16,10 +16,11 @@ use daos_xstream::{
 use serde::{Serialize, de::DeserializeOwned};
 use zerocopy::IntoBytes;
 
-use super::DsmError;
+use super::{DsmError, Traffic};
 use crate::{
     access::Identity,
     rpc::{
+        clients::ClientDescription,
         control, long, management,
         members::MembersRequest,
         module,
@@ -52,6 +53,10 @@ pub struct ClientConfig {
     pub pause_max: Duration,
     /// Handles that were closed while the client was silent are opened again when they are needed.
     pub resumes: bool,
+    /// What administrators see of it. Without this they see only its user.
+    pub description: Option<ClientDescription>,
+    /// Its containers are opened whatever their lists say, to read them and to take snapshots. Only for administrators, and audited.
+    pub as_administrator: bool,
 }
 
 impl ClientConfig {
@@ -65,6 +70,8 @@ impl ClientConfig {
             pause_min: Duration::from_micros(200),
             pause_max: Duration::from_millis(200),
             resumes: false,
+            description: None,
+            as_administrator: false,
         }
     }
 }
@@ -86,6 +93,7 @@ struct Inner<E: Env> {
     /// How many connections it has given up.
     losses: Cell<u64>,
     lost: Notify,
+    traffic: Traffic,
 }
 
 impl<E: Env> Clone for Caller<E> {
@@ -239,6 +247,7 @@ impl<E: Env> Caller<E> {
             routing: Routing::default(),
             losses: Cell::new(0),
             lost: Notify::new(),
+            traffic: Traffic::default(),
         }))
     }
 
@@ -255,6 +264,12 @@ impl<E: Env> Caller<E> {
     /// How it behaves.
     pub fn config(&self) -> &ClientConfig {
         &self.0.config
+    }
+
+    /// Its requests to targets.
+    #[inline]
+    pub fn traffic(&self) -> &Traffic {
+        &self.0.traffic
     }
 
     pub(super) fn connections(&self) -> &Connections<E> {

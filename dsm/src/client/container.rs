@@ -20,6 +20,7 @@ use crate::{
     epochs::EpochState,
     levels::Levels,
     rpc::{
+        clients::ClientName,
         container,
         control::{
             self, AttributesGet, AttributesReply, AttributesSet, ContainerKind, ContainerOpen,
@@ -142,7 +143,8 @@ impl<E: Env> ContainerHandle<E> {
                         (opened, levels, None)
                     }
                     Opening::Plain | Opening::WithMode(_) => {
-                        let request = (&request, OpenTerms { mode, resumes: None });
+                        let as_administrator = pool.caller().config().as_administrator;
+                        let request = (&request, OpenTerms { mode, resumes: None, as_administrator });
                         let (opened, levels, standing) =
                             pool.call_with(handle, module::CONTAINER, container::OPEN, &request).await?;
                         (opened, levels, Some(standing))
@@ -313,6 +315,17 @@ impl<E: Env> ContainerHandle<E> {
     /// That space alone, with the history counted now, as far as two seconds allow. Needs permission `w`.
     pub async fn recount(&self) -> Result<ContainerSpace, DsmError> {
         self.call(container::RECOUNT, &()).await
+    }
+
+    /// The client of each handle with one of these aliases. `None`: that handle is closed.
+    pub async fn holders(&self, aliases: &[Uuid]) -> Result<Vec<Option<ClientName>>, DsmError> {
+        /// So many names fit into a message.
+        const AT_ONCE: usize = 8;
+        let mut clients = Vec::new();
+        for some in aliases.chunks(AT_ONCE) {
+            clients.extend(self.call::<_, Vec<Option<ClientName>>>(container::HOLDERS, &some).await?);
+        }
+        Ok(clients)
     }
 
     /// What history has gone for lack of space. It asks all targets. Needs permission `t`.

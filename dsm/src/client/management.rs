@@ -32,12 +32,12 @@ use crate::{
         properties::{PropertiesRequest, SystemProperties, SystemProperty},
         redundancy::{PoolProperties, PoolPropertiesRequest, PoolProperty, Redundancy, RedundantPoolCreate},
         sizes::{CacheList, CacheQuery, PoolResize, PoolSize, TargetCache, Tiers},
-        top,
         users::{UserAdd, UserEntry, UserList, UserRevoke, Users},
         vpools::{VpoolEntry, VpoolList, VpoolQuery},
     },
 };
 
+mod clients;
 mod node;
 mod node_keys;
 mod quotas;
@@ -170,19 +170,6 @@ impl<E: Env> Service<E> {
             }
             from = list.next;
         }
-    }
-
-    /// The busiest users and containers of the last seconds. It takes a second unless it was called shortly before.
-    pub async fn top(&self) -> Result<top::Top, DsmError> {
-        let request = ManagementQuery { identity: self.identity() };
-        let first: top::Top = self.call(module::MANAGEMENT, management::TOP, &request).await?;
-        if first.measuring_targets == 0 {
-            return Ok(first);
-        }
-        // The clocks of the engines may run a little slower.
-        let clock = self.caller.env().clock();
-        clock.sleep_until(clock.now() + top::SPAN_MIN.mul_f64(1.05)).await;
-        self.call(module::MANAGEMENT, management::TOP, &request).await
     }
 
     /// Has the vpools of a pool go on that have gone back, or have forked. Returns how many do.

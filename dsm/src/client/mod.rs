@@ -16,6 +16,8 @@ mod error;
 mod management;
 mod object;
 mod pool;
+mod reporter;
+mod traffic;
 mod waits;
 
 pub use caller::{Caller, ClientConfig, FOREIGN_ANSWER};
@@ -27,6 +29,8 @@ pub use object::{
     UNAWAITED_CELL, UNPINNED_CHANGE,
 };
 pub use pool::PoolHandle;
+pub use reporter::Reporter;
+pub use traffic::{Latency, Traffic};
 
 use daos_xstream::{Env, Rng};
 use uuid::Uuid;

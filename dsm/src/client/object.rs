@@ -33,6 +33,7 @@ mod lapses;
 mod limits;
 mod offload;
 mod pieces;
+mod reports;
 mod staging;
 mod watches;
 mod ways;

@@ -109,6 +109,14 @@ impl<E: Env> PoolHandle<E> {
         self.call(module::POOL, pool::DISCONNECT, &()).await
     }
 
+    /// Has administrators see this process as the client of a handle that it has taken over.
+    pub async fn describe(&self) -> Result<(), DsmError> {
+        match &self.caller().config().description {
+            Some(own) => self.call(module::POOL, pool::DESCRIBE, own).await,
+            None => Ok(()),
+        }
+    }
+
     /// The handle's UUID. It gets another one when it connects again.
     pub fn handle(&self) -> Uuid {
         self.0.handle.get()
@@ -361,8 +369,12 @@ async fn connect<E: Env>(
 ) -> Result<(Uuid, PoolConnected), DsmError> {
     let handle = new_uuid(caller.env());
     let request = PoolConnect { pool, identity: caller.config().identity, capabilities };
-    let call = Call { opcode: Opcode::new(module::POOL, pool::CONNECT), handle, ..Call::default() };
-    Ok((handle, caller.control(service, call, &request).await?))
+    let call = |procedure| Call { opcode: Opcode::new(module::POOL, procedure), handle, ..Call::default() };
+    let connected = match &caller.config().description {
+        Some(own) => caller.control(service, call(pool::CONNECT_DESCRIBED), &(request, own)).await,
+        None => caller.control(service, call(pool::CONNECT), &request).await,
+    };
+    Ok((handle, connected?))
 }
 
 fn bad_map(_: PoolMapError) -> DsmError {

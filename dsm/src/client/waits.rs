@@ -18,7 +18,7 @@ use daos_xstream::{
     rpc::{Opcode, RpcError, Status},
 };
 
-use super::{Caller, DsmError};
+use super::{Caller, DsmError, traffic::SharedLatency};
 use crate::{
     pool_map::Target,
     rpc::{container, module},
@@ -207,6 +207,15 @@ impl<E: Env> Caller<E> {
         if let Some(waits) = self.env().locals().get::<Waits>() {
             (waits.listener)(text);
         }
+    }
+
+    /// Where the times of the engine at `addresses` are counted, if requests are timed.
+    pub(super) fn latency_at(&self, addresses: &[Address]) -> Option<SharedLatency> {
+        self.traffic().of_engine(|| {
+            let rank = self.env().locals().get::<Waits>().and_then(|waits| waits.rank_at(addresses));
+            let host = || addresses.last().map_or("", Address::without_xstream).to_owned();
+            rank.map_or_else(host, |rank| rank.to_string())
+        })
     }
 
     /// Begins the wait of a control call.

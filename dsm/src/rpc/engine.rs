@@ -44,6 +44,8 @@ pub mod procedure {
     pub const PAUSED_POOLS: u8 = 44;
     /// An engine reports [`Weaknesses`](crate::rpc::cells::Weaknesses).
     pub const WEAKNESSES: u8 = 32;
+    /// The leader has an engine [gather](crate::rpc::gather) the figures of its targets, and of further engines.
+    pub const GATHER: u8 = 45;
 }
 
 /// Names an order among all that a target gets.
@@ -234,13 +236,16 @@ pub struct Grant {
     /// The feature level at which the system works.
     #[serde(deserialize_with = "unless_ended")]
     pub feature_level: Option<u32>,
+    /// Changes with the blocks that targets have to enforce. Left out while there are none, as below feature level 4.
+    #[serde(deserialize_with = "unless_ended", skip_serializing_if = "Option::is_none")]
+    pub blocks: Option<u64>,
 }
 
 impl Grant {
     /// A grant of the usual [`LEASE`], unless the system's `engine_timeout` gives its seconds.
     pub fn new(joined: Joined, lease_seconds: Option<u64>, feature_level: u32) -> Self {
         let lease_seconds = lease_seconds.or(Some(LEASE.as_secs()));
-        Self { joined, lease_seconds, feature_level: Some(feature_level) }
+        Self { joined, lease_seconds, feature_level: Some(feature_level), blocks: None }
     }
 }
 

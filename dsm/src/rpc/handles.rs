@@ -13,6 +13,8 @@ pub struct OpenTerms {
     pub mode: Option<OpenMode>,
     /// The handle takes the place of one that was opened after so many [evictions](Standing::evictions). After a further one it is refused.
     pub resumes: Option<u64>,
+    /// An administrator opens it whatever its list says. The handle reads, takes snapshots, and destroys those of such handles.
+    pub as_administrator: bool,
 }
 
 /// What the service knows of a new handle, and its client does not.

@@ -11,12 +11,14 @@
 
 pub mod allowances;
 pub mod cells;
+pub mod clients;
 pub mod clocks;
 pub mod contacts;
 pub mod control;
 pub mod credits;
 pub mod cuts;
 pub mod engine;
+pub mod gather;
 pub mod handles;
 pub mod history;
 pub mod hosting;
@@ -149,6 +151,18 @@ pub mod management {
     pub const CHECK_FEATURE_LEVEL: u8 = 68;
     /// The [machines](super::machines::Machine) of engines, in pages as those of [`NOTICES`].
     pub const MACHINES: u8 = 69;
+    /// The connections of [clients](super::clients::ClientsRequest).
+    pub const CLIENTS: u8 = 70;
+    /// [Block](super::clients::ClientEvict) some clients, and close their handles.
+    pub const CLIENT_EVICT: u8 = 71;
+    /// The [blocks](super::clients::Block), in pages as those of [`FINDINGS`].
+    pub const CLIENT_BLOCKS: u8 = 72;
+    /// [End](super::clients::ClientUnblock) a block.
+    pub const CLIENT_UNBLOCK: u8 = 73;
+    /// The [busiest](super::top::TopRequest) of one kind.
+    pub const TOP_BY: u8 = 74;
+    /// The [containers](super::clients::ContainersRequest) of a pool, with their owners and sizes.
+    pub const CONTAINERS: u8 = 75;
 }
 
 /// Procedures of [`module::POOL`].
@@ -179,6 +193,10 @@ pub mod pool {
     pub const QUERY_SPACE: u8 = 12;
     /// A [summary](super::space::PoolSpace) of the pool's space, which may be some seconds old.
     pub const SPACE: u8 = 13;
+    /// [`CONNECT`] of a client that [describes](super::clients::ClientDescription) itself.
+    pub const CONNECT_DESCRIBED: u8 = 14;
+    /// Replace that description, as a mount does that has taken a handle over.
+    pub const DESCRIBE: u8 = 15;
 }
 
 /// Procedures of [`module::CONTAINER`]. Numbers 1, 3, 21 and 32 are retired.
@@ -271,6 +289,8 @@ pub mod container {
     pub const OPEN: u8 = 47;
     /// Tells what history was cut, and why: [`HistoryReach`](super::cuts::HistoryReach).
     pub const REACH: u8 = 48;
+    /// For some aliases of handles, the [client](super::clients::ClientName) of each that is open for this container.
+    pub const HOLDERS: u8 = 49;
 }
 
 /// Procedures of [`module::OBJECT`].
@@ -318,6 +338,8 @@ pub mod object_procedure {
     pub const OPEN: u8 = 20;
     /// As [`UPDATE_STAGED`], but without a remote buffer: it is refused if the data is gone.
     pub const UPDATE_IF_STAGED: u8 = 21;
+    /// A mount or gateway [tells](super::top::Report) for whom it works, and hears which of these callers are blocked.
+    pub const REPORT: u8 = 22;
 
     /// In a reply to [`STAGE`]: any connection of the handle can use the data, and by [`UPDATE_IF_STAGED`].
     pub const STAGED_FOR_HANDLE: &[u8] = &[1];

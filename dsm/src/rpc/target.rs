@@ -15,13 +15,14 @@ use uuid::Uuid;
 
 use super::{
     allowances::{Cost, QuotaKind, Weight},
+    clients::{ClientName, Selector},
     control::ContainerKind,
     cuts::Rung,
+    gather::{Gathered, Inquiry},
     hosting::{HostOrder, VpoolName},
     marks::Mark,
     node::{NodeReply, NodeRequest},
     sizes::TargetCache,
-    top::Busiest,
 };
 use crate::{access::Capabilities, pool_map::PoolMapChanges};
 
@@ -372,7 +373,7 @@ pub enum Order {
         /// One target gets more: its place in the pool map, and how much more.
         favoured: (u32, u64),
     },
-    /// Tell the busiest users and containers, with [`Answer::Top`].
+    /// Retired.
     Top,
     /// Keep at least half of the present room free for credits, also after a restart. The answer is [`Answer::Margin`].
     KeepMargin {
@@ -418,6 +419,12 @@ pub enum Order {
         /// The container.
         container: Uuid,
     },
+    /// [`Order::HandleInstall`], with the handle's client.
+    HandleInstallOf(HandleInfo, Box<ClientName>),
+    /// Answer with [`Answer::Gathered`]. It names the engine's [peer](super::gather::Stop::peer), and never leaves its engine.
+    Inquire(Inquiry, Option<(u32, Address)>),
+    /// Refuse the handles of these clients, and of no others. This order never leaves its engine.
+    Blocks(Vec<Selector>),
 }
 
 /// The place of a close among those of one pool under one leader.
@@ -509,8 +516,8 @@ pub enum Answer {
     Unfinished,
     /// One for each container that was named.
     Weights(Vec<Weight>),
-    /// `None`: the measurement has only begun.
-    Top(Option<Busiest>),
+    /// Retired.
+    Top,
     /// Bytes that are free, and that only changes with a credit may take.
     Margin(u64),
     /// The list does not fit into a message.
@@ -519,6 +526,8 @@ pub enum Answer {
     Width(Option<u32>),
     /// Whether any data was freed. If so, there may be more.
     Hollowed(bool),
+    /// The figures of one target.
+    Gathered(Box<Gathered>),
 }
 
 /// What a target is told about a container handle.

@@ -7,6 +7,7 @@
 //! object/       fetches, updates and lists
 //! transaction/  transactions over several vpools
 //! fair/         fair shares of the core and its drives
+//! load/         who and what loads the core; blocked clients
 //! space/        room, quotas and the aging of history
 //! health/       scrubbing, repair and the state of the disk
 //! hooks/        where the layers above plug in: leases, open files, parity
@@ -56,6 +57,7 @@ mod handles;
 mod health;
 mod hooks;
 mod hosting;
+mod load;
 mod object;
 mod orders;
 mod shared;

@@ -4,7 +4,10 @@ use std::{cell::RefCell, pin::Pin, rc::Rc, time::Duration};
 
 use daos_dsm::{
     pool_map::TargetId,
-    rpc::target::{Advice, HandleInfo, Question},
+    rpc::{
+        clients::ClientName,
+        target::{Advice, HandleInfo, Question},
+    },
 };
 use daos_dsm_base::{
     engines::Engines, handle_canaries::FORGOTTEN_REVOCATION, recent::KNOWN_MAX, refusal::Refusal,
@@ -23,11 +26,8 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    Failed, Handle, OpenFileLimits, UseModule,
-    epoch_clock::EpochClock,
-    fair::{FairShares, Meters},
-    misunderstood,
-    orders::counts::OrderCounts,
+    Failed, Handle, OpenFileLimits, UseModule, epoch_clock::EpochClock, fair::FairShares, load::Meters,
+    misunderstood, orders::counts::OrderCounts,
 };
 
 /// A target goes on announcing a write whose attempt is over.
@@ -106,7 +106,7 @@ impl<E: Env> Shared<E> {
             clock: EpochClock::default(),
             traffic: Traffic::new(&metrics),
             shares: FairShares::start(env),
-            meters: Meters::default(),
+            meters: Meters::new(),
             scrubbing: Semaphore::new(1),
             links: RefCell::default(),
             feature_level: 0.into(),
@@ -183,7 +183,11 @@ impl<E: Env> Shared<E> {
     }
 
     /// Asks what `vpool` has to know of a handle that a client uses. The caller installs it in the same step.
-    pub async fn handle_asked(&self, handle: Uuid, vpool: TargetId) -> Result<HandleInfo, Refusal> {
+    pub async fn handle_asked(
+        &self,
+        handle: Uuid,
+        vpool: TargetId,
+    ) -> Result<(HandleInfo, Option<ClientName>), Refusal> {
         let before = self.revocations.get();
         match self.ask(Question::HandleFor { handle, vpool }).await? {
             // The revocation of this handle may have overtaken the answer, and be forgotten already.
@@ -192,7 +196,8 @@ impl<E: Env> Shared<E> {
             {
                 Err(Refusal::new(Status::TRY_AGAIN, "the answer about the handle is out of date"))
             }
-            Advice::Handle(info) => Ok(info),
+            Advice::Handle(info) => Ok((info, None)),
+            Advice::HandleOf(info, client) => Ok((info, Some(*client))),
             other => Err(misunderstood(&other)),
         }
     }

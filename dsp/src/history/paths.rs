@@ -122,6 +122,26 @@ impl<E: Env> Fs<Container<E>> {
         }
         Ok(locator.paths_of([folder].into()).await?.remove(&folder))
     }
+
+    /// One path for each of these files, folders and parts of folders that has one. A file costs a scan of all entries.
+    #[boxed]
+    pub async fn paths_of_objects(
+        &self,
+        objects: BTreeSet<ObjectId>,
+    ) -> Result<BTreeMap<ObjectId, Vec<u8>>, FsError> {
+        let locator = Locator::new(self.clone(), &Hints::default());
+        let (folders, files): (BTreeSet<_>, _) =
+            objects.into_iter().partition(|object| object.object_type() == daos_types::ObjectType::Document);
+        let names = locator.names_of(files).await?;
+        let above = names.values().filter_map(|spots| Some(spots.first()?.0));
+        let mut paths = locator.paths_of(folders.into_iter().chain(above).collect()).await?;
+        for (file, spots) in names {
+            let path =
+                spots.first().and_then(|(folder, name)| Some([&paths.get(folder)?[..], b"/", name].concat()));
+            paths.extend(path.map(|path| (file, path)));
+        }
+        Ok(paths)
+    }
 }
 
 impl<E: Env> PathChanges<E> {

@@ -18,7 +18,7 @@ use zerocopy::{
 };
 
 use crate::{
-    File, FsError,
+    File, Fs, FsError,
     directory::Place,
     error::shown,
     format::layout,
@@ -196,6 +196,15 @@ impl LockCall {
 /// The record of some locks.
 pub(crate) fn encode(locks: &[Held]) -> Vec<u8> {
     locks.iter().flat_map(|held| held.stored().as_bytes().to_vec()).collect()
+}
+
+impl<T: Store> Fs<T> {
+    /// The stored locks of a file, each with the public name of its container handle. One whose handle is closed does not count.
+    #[boxed]
+    pub async fn locks_of(&self, file: ObjectId) -> Result<Vec<(u128, LockKind, FileLock)>, FsError> {
+        let locks = read_locks(&place_of_locks(&self.0, file)?).await?;
+        Ok(locks.into_iter().map(|held| (held.handle, held.kind, held.lock)).collect())
+    }
 }
 
 impl<T: Store> File<T> {

@@ -147,7 +147,9 @@ impl<E: Env> Container<E> {
         object.repeat(ask).await
     }
 
-    pub(super) fn io(&self) -> &ObjectIo<E> {
+    /// The requests of its handle to targets.
+    #[doc(hidden)]
+    pub fn io(&self) -> &ObjectIo<E> {
         &self.objects
     }
 

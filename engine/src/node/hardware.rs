@@ -1,9 +1,11 @@
 //! What this engine answers about its drives and its network.
 
-use std::{future::ready, rc::Rc};
+use std::{future::ready, path::Path, rc::Rc, time::Duration};
 
-use daos_dsm::rpc::node::{DriveEntry, DriveRoles, DriveState, LinkFigures, NodeReply, Reshape, Vitals};
-use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
+use daos_dsm::rpc::node::{
+    DriveEntry, DriveOperations, DriveRoles, DriveState, LinkFigures, NodeReply, Reshape, Vitals,
+};
+use daos_dsm_base::{link_test, refusal::Refusal, replication::mirroring::Work};
 use daos_dsm_target::{Hardware, offer_hardware};
 use daos_xstream::{
     Address, CoreId, Env,
@@ -11,7 +13,7 @@ use daos_xstream::{
 };
 use uuid::Uuid;
 
-use super::{Node, alerts::Alerts, link_test};
+use super::{Node, alerts::Alerts};
 use crate::{
     drives::{Manager, adding, reports, reshaping},
     fabric::NodeEnv,
@@ -76,6 +78,27 @@ impl Hardware for NodeHardware {
     fn test_link(&self, rank: u32, address: Address) -> Work<Result<LinkFigures, Refusal>> {
         Box::pin(link_test::run(self.endpoint.clone(), rank, address))
     }
+
+    fn probe_link(&self, rank: u32, address: Address) -> Work<Option<Duration>> {
+        Box::pin(link_test::probe(self.endpoint.clone(), rank, address))
+    }
+
+    fn timed_drives(&self) -> Work<Result<Vec<DriveEntry>, Refusal>> {
+        if self.endpoint.env().locals().get::<Manager>().is_some() {
+            return self.drives();
+        }
+        let counted = device_counts(self.node.0.storage.directory());
+        let folder =
+            counted.map(|[reads, writes, flushes]| DriveEntry { reads, writes, flushes, ..self.folder() });
+        Box::pin(ready(Ok(Vec::from_iter(folder))))
+    }
+
+    fn bytes_served(&self) -> u64 {
+        ["engine_bytes_read_total", "engine_bytes_written_total"]
+            .map(|name| self.node.0.registry.sum(name))
+            .iter()
+            .sum()
+    }
 }
 
 impl NodeHardware {
@@ -97,5 +120,41 @@ impl NodeHardware {
             },
             Err(error) => DriveEntry { state: DriveState::Faulty, reason: error.to_string(), ..entry },
         }
+    }
+}
+
+/// The reads, writes and flushes that the kernel has counted for the block device of a folder, if it has one.
+fn device_counts(folder: &Path) -> Option<[DriveOperations; 3]> {
+    let device = rustix::fs::stat(folder).ok()?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    counts_of(&std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?)
+}
+
+/// The kernel's `Documentation/block/stat.rst` has the fields.
+fn counts_of(line: &str) -> Option<[DriveOperations; 3]> {
+    let fields = line.split_whitespace().map(|field| field.parse().ok()).collect::<Option<Vec<u64>>>()?;
+    let &[reads, _, read, read_ms, writes, _, written, write_ms, _, _, _, _, _, _, _, flushes, flush_ms, ..] =
+        &fields[..]
+    else {
+        return None;
+    };
+    let counts = [(reads, read, read_ms), (writes, written, write_ms), (flushes, 0, flush_ms)];
+    Some(counts.map(|(count, sectors, ms)| DriveOperations {
+        count,
+        errors: 0,
+        bytes: sectors * 512,
+        latency_sum_ns: ms * 1_000_000,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_kernels_counts_of_a_device_are_read() {
+        let counts = super::counts_of("  10 1 80 20   5 2 16 30   0 9 9   7 7 7 7   4 8\n").unwrap();
+        assert_eq!(
+            counts.map(|of| (of.bytes, of.latency_mean_ns())),
+            [(40960, Some(2_000_000)), (8192, Some(6_000_000)), (0, Some(2_000_000))]
+        );
     }
 }

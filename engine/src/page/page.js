@@ -4,6 +4,7 @@
 const INTERVAL_MS = 5000;
 const HOUR_MS = 3600000;
 const SPAN_MIN_MS = 300000;
+const ENGINES_LISTED = 20;
 const samples = [];
 
 /** How far back the charts reach: as far as there is something, and an hour at most. */
@@ -113,16 +114,26 @@ function cacheRow({ budget_bytes: budget, resident_bytes: resident, lookups, mis
 function engineRow(engine) {
   const state = make("div", engine.serves ? "state" : "state away", `Engine ${engine.rank}`);
   const text = make("div", "", engine.state, engine.leads ? ", leads the services" : "");
-  for (const copy of engine.copies) {
-    text.append(make("div", copy.is_whole ? "quiet" : "", `Copy: ${copy.text}`));
-    if (!copy.is_whole && copy.bytes) {
-      const fill = make("i");
-      fill.style.width = `${100 * copy.done / copy.bytes}%`;
-      text.append(make("div", "bar", fill));
-    }
-  }
   return make("div", "row", make("div", "", state, make("div", "quiet", engine.machine ?? "")), text);
 }
+
+const search = document.getElementById("search");
+let allEngines = [];
+
+/** The counts by state. Of many engines it lists those that need a look, or that the search finds. */
+function showEngines() {
+  const isLong = allEngines.length > ENGINES_LISTED, wanted = isLong ? search.value.trim().toLowerCase() : "";
+  const isFound = ({ rank, machine }) => String(rank) === wanted || (machine ?? "").toLowerCase().includes(wanted);
+  const listed = allEngines.filter((engine) => wanted ? isFound(engine) : !isLong || !engine.serves || engine.leads);
+  listed.sort((one, other) => isLong ? one.serves - other.serves : 0);
+  const counts = [...Map.groupBy(allEngines, (engine) => engine.state)].map(([state, some]) => `${number.format(some.length)} ${state}`);
+  document.getElementById("counts").textContent = counts.join(" · ");
+  search.hidden = !isLong;
+  const rows = listed.slice(0, ENGINES_LISTED).map(engineRow);
+  if (listed.length > rows.length) rows.push(make("div", "quiet", `and ${number.format(listed.length - rows.length)} more`));
+  fill("engines", rows, "No engine has this rank, host or address.");
+}
+search.addEventListener("input", showEngines);
 
 function fractionBar(fraction) {
   const fill = make("i");
@@ -146,16 +157,16 @@ function repair({ states, resync: { done, bytes, elapsed_ms: elapsed }, may_fail
 /** Pools whose table of engines the reader has opened or closed. */
 const isUnfolded = new Map();
 
-/** What each engine has of a pool. A long table starts folded. */
-function balance(name, { engines }) {
+/** What the fullest engines have of a pool. A long table starts folded. */
+function balance(name, { engines, engine_count: all, mean_bytes: mean }) {
   if (engines.length < 2) return [];
   const most = Math.max(1, ...engines.map((engine) => engine.bytes));
-  const mean = engines.reduce((sum, engine) => sum + engine.bytes, 0) / engines.length;
   const row = ({ rank, vpools, primaries, bytes }) => make("tr", "",
     ...[rank, vpools, primaries, size(bytes).join(" "), fractionBar(bytes / most)].map((cell) => make("td", "", cell)));
   const head = make("tr", "", ...["Engine", "Replicas", "Primaries", "Used", ""].map((title) => make("th", "", title)));
-  const summary = make("summary", "", `Balance of ${engines.length} engines${mean ? `: the fullest has ${(most / mean).toFixed(2)} × the mean` : ""}`);
+  const summary = make("summary", "", `Balance of ${number.format(all)} engines${mean ? `: the fullest has ${(most / mean).toFixed(2)} × the mean` : ""}`);
   const details = make("details", "", summary, make("table", "balance", head, ...engines.map(row)));
+  if (all > engines.length) details.append(make("div", "quiet", `These are the ${engines.length} fullest.`));
   details.open = isUnfolded.get(name) ?? engines.length <= 16;
   details.addEventListener("toggle", () => isUnfolded.set(name, details.open));
   return [details];
@@ -188,13 +199,13 @@ function poolRow(pool) {
   return make("div", "row", facts, space);
 }
 
-/** Rows for the users, and then for the containers. */
-function busiestRows({ users, containers }) {
+/** Rows for the jobs, the users and the containers. */
+function busiestRows({ jobs, users, containers }) {
   if (!containers.length) return [];
   const row = (tag, cells) => make("tr", "", ...cells.map((cell) => make(tag, "", cell)));
-  const entry = ({ name, rates: { calls, queued, read_bytes: read, written_bytes: written } }) =>
-    row("td", [name, number.format(calls), size(read).join(" "), size(written).join(" "), `${Math.floor(100 * queued / Math.max(1, calls))} %`]);
-  return [row("th", ["", "Calls/s", "Read/s", "Written/s", "Queued"]), ...users.map(entry), ...containers.map(entry)];
+  const entry = ({ name, via, rates: { calls, queued, read_bytes: read, written_bytes: written } }) =>
+    row("td", [name, number.format(calls), size(read).join(" "), size(written).join(" "), via === null ? `${Math.floor(100 * queued / Math.max(1, calls))} %` : `via a client of user ${via}`]);
+  return [row("th", ["", "Calls/s", "Read/s", "Written/s", "Queued"]), ...[...jobs, ...users, ...containers].map(entry)];
 }
 
 function fill(id, rows, empty) {
@@ -232,7 +243,7 @@ function show(state) {
   charts.forEach((draw) => draw());
   if (state.cache.budget_bytes) fill("memory", [cacheRow(state.cache)], "");
   const { engines, pools, events, busiest } = state.system ?? {};
-  if (engines) fill("engines", engines.map(engineRow), "");
+  if (engines) { allEngines = engines; showEngines(); }
   if (pools) fill("pools", pools.map(poolRow), "There is none yet: dmg pool create LABEL makes one.");
   if (busiest) fill("busiest", busiestRows(busiest), "No client reads or writes now.");
   else document.getElementById("busiest").hidden = true;

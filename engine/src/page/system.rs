@@ -13,6 +13,7 @@ use std::{
 use daos::{
     Client, DaosError, Drain, Finding, Machines, MemberState, Members, PoolEntry, PoolHealth, PoolProperties,
     PoolSummary, TargetSpace, Tiers, Tolerance, VpoolState,
+    clients::{Row, Subject, TopBy},
 };
 use daos_dsm::rpc::cells::CellState;
 use daos_types::{show_size, text::escape};
@@ -29,8 +30,12 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const FIRST: Duration = Duration::from_millis(1500);
 /// Only the first pools are asked for their space.
 const POOLS_ASKED: usize = 50;
-const EVENTS: usize = 50;
+const EVENTS: usize = 20;
 const BUSIEST: usize = 5;
+/// Engines in the balance of a pool.
+const ENGINES_LISTED: usize = 20;
+/// Problems that differ only in their numbers.
+const ALIKE_LISTED: usize = 3;
 
 /// Asks the services while somebody looks.
 #[derive(Clone)]
@@ -144,7 +149,12 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
             .iter()
             .take(POOLS_ASKED)
             .map(async |pool| timeout(clock, end, replicas_of(client, pool, &members)).await.ok()?);
-        let others = both(timeout(clock, end, client.findings()), timeout(clock, end, client.system_top()));
+        let top = timeout(
+            clock,
+            end,
+            join_all([TopBy::User, TopBy::Job, TopBy::Container].map(|by| busiest(client, by))),
+        );
+        let others = both(timeout(clock, end, client.findings()), top);
         let ((summaries, replicas), (findings, top)) =
             both(both(join_all(asked), join_all(healths)), others).await;
         let unknown = || vec![Finding::warning("the system's checks do not answer; run dmg system check")];
@@ -158,6 +168,7 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
         for (pool, replicas) in pools.iter().zip(&replicas) {
             problems.extend(replicas.iter().flat_map(|replicas| replicas.problems(&name_of(pool))));
         }
+        let mut problems = grouped(problems);
         for line in problems.iter_mut().chain(&mut events) {
             line["text"] = machines.added_to(line["text"].as_str().unwrap_or_default()).into();
         }
@@ -173,9 +184,15 @@ async fn overview(client: &Client) -> Result<Value, DaosError> {
         for (pool, has_fault) in pools.iter_mut().zip(faulty) {
             pool["has_fault"] = has_fault.into();
         }
+        let busiest = match top.as_deref() {
+            Ok([Some(users), Some(jobs), Some(containers)]) => {
+                json!({ "users": users, "jobs": jobs, "containers": containers })
+            }
+            _ => Value::Null,
+        };
         Ok(json!({
             "engines": engines(&members, &machines), "pools": pools, "events": events,
-            "problems": problems, "busiest": top.ok().and_then(Result::ok).as_ref().map(busiest),
+            "problems": problems, "busiest": busiest,
         }))
     };
     match timeout(clock, end + PATIENCE, all).await {
@@ -202,20 +219,44 @@ async fn newest_events(client: &Client) -> Result<Vec<Value>, DaosError> {
     Ok(all.into_values().rev().take(EVENTS).collect())
 }
 
-fn busiest(top: &daos::Top) -> Value {
-    let users = top.users.iter().map(|(uid, rates)| json!({ "name": format!("User {uid}"), "rates": rates }));
-    let containers = top.containers.iter().map(|entry| json!({ "name": entry.name(), "rates": entry.rates }));
-    json!({
-        "users": Vec::from_iter(users.take(BUSIEST)), "containers": Vec::from_iter(containers.take(BUSIEST)),
-    })
+/// The first rows of one kind. The callers of mounts and gateways have rows of their own.
+async fn busiest(client: &Client, by: TopBy) -> Option<Vec<Value>> {
+    let busiest = client.system_top_by(by, &[]).await.ok()?;
+    let shown = |row: &Row| {
+        let name = match &row.subject {
+            Subject::User(uid) => format!("User {uid}"),
+            Subject::Job(uid, job) => format!("Job {} of user {uid}", job.as_ref()?),
+            other => busiest.names.get(&other.container()?)?.clone(),
+        };
+        Some(json!({ "name": name, "rates": row.rates, "via": row.via }))
+    };
+    // Reports outlast their work by seconds.
+    let rows = busiest.rows().into_iter().filter(|_| !busiest.measured.rows.is_empty());
+    Some(rows.filter_map(shown).take(BUSIEST).collect())
+}
+
+/// The first problems of each kind, and a line for the rest of it.
+fn grouped(problems: Vec<Value>) -> Vec<Value> {
+    let mut kinds: Vec<(String, Vec<Value>)> = Vec::new();
+    for problem in problems {
+        let kind = problem["text"].as_str().unwrap_or_default().replace(|c: char| c.is_ascii_digit(), "");
+        match kinds.iter_mut().find(|(other, _)| *other == kind) {
+            Some((_, alike)) => alike.push(problem),
+            None => kinds.push((kind, vec![problem])),
+        }
+    }
+    let shortened = |(_, mut alike): (String, Vec<Value>)| {
+        if let more @ 1.. = alike.len().saturating_sub(ALIKE_LISTED) {
+            alike.truncate(ALIKE_LISTED);
+            alike.push(json!({ "text": format!("and {more} more like that"), "advice": "dmg system check lists them" }));
+        }
+        alike
+    };
+    kinds.into_iter().flat_map(shortened).collect()
 }
 
 fn engines(members: &Members, machines: &Machines) -> Vec<Value> {
     let engine = |member: &daos::MemberEntry| {
-        let copies = member.copies.iter().map(|copy| {
-            let progress = copy.progress;
-            json!({ "text": copy.to_string(), "is_whole": copy.is_whole, "done": progress.done, "bytes": progress.bytes })
-        });
         let state = match member.drain {
             Some(drain) if member.state == MemberState::Joined || drain != Drain::UnderWay => {
                 drain.to_string()
@@ -224,7 +265,7 @@ fn engines(members: &Members, machines: &Machines) -> Vec<Value> {
         };
         json!({
             "rank": member.rank, "state": state, "serves": member.state == MemberState::Joined,
-            "leads": member.rank == members.leader, "copies": copies.collect::<Vec<_>>(),
+            "leads": member.rank == members.leader,
             "machine": machines.of(member.rank).map(ToString::to_string),
         })
     };
@@ -259,7 +300,14 @@ async fn replicas_of(client: &Client, pool: &PoolEntry, members: &Members) -> Op
 
 impl Replicas {
     fn shown(&self) -> Value {
-        let mut shown = json!(self.health);
+        let (mut health, count) = (self.health.clone(), self.health.engines.len());
+        let bytes: u64 = health.engines.iter().map(|engine| engine.bytes).sum();
+        if count > ENGINES_LISTED {
+            health.engines.sort_by_key(|engine| std::cmp::Reverse(engine.bytes));
+            health.engines.truncate(ENGINES_LISTED);
+        }
+        let mut shown = json!(health);
+        (shown["engine_count"], shown["mean_bytes"]) = (count.into(), (bytes / count.max(1) as u64).into());
         if let Some(properties) = self.properties {
             shown["rd_fac"] = properties.rd_fac.into();
             shown["may_fail"] = self.may_fail.into();
@@ -358,4 +406,42 @@ fn problems(members: &Members) -> Vec<Value> {
         }
     }
     problems
+}
+
+#[cfg(test)]
+mod tests {
+    use daos_dsm::rpc::{
+        machines::Machine,
+        members::{MemberEntry, ReplicaState},
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_thousand_engines_take_little_room_and_few_lines() {
+        let member = |rank: u32| MemberEntry {
+            rank,
+            storage: Default::default(),
+            state: if rank.is_multiple_of(10) { MemberState::Excluded } else { MemberState::Joined },
+            replica: ReplicaState::None,
+            copies: Vec::new(),
+            drain: None,
+            is_rebuild_stopped: false,
+            cells: None,
+            room: Default::default(),
+        };
+        let machine = |rank: u32| {
+            let mut machine = Machine::default();
+            (machine.rank, machine.fault_path) = (rank, format!("hall2/rack{}/storage{rank}", rank / 20));
+            machine.host = Some(format!("storage{rank}.cluster.example.org"));
+            machine.address = Some("192.0.2.200:10001".to_owned());
+            machine
+        };
+        let members =
+            Members { leader: 1, replicas: 5, members: (0..1000).map(member).collect(), more: false };
+        let listed = json!(engines(&members, &(0..1000).map(machine).collect()));
+        assert!(listed.to_string().len() < 170_000);
+        let texts = Vec::from_iter(grouped(problems(&members)).into_iter().map(|line| line["text"].clone()));
+        assert_eq!(texts[2..], ["engine 20 does not answer", "and 97 more like that"]);
+    }
 }

@@ -181,6 +181,8 @@ pub fn every_command() {
         ),
         (&["filesystem", "list", "daos://tank/tree/"], Some("daos://tank/tree/absent")),
         (&["filesystem", "stat", "daos://tank/tree/file"], Some("daos://tank/tree/absent")),
+        (&["filesystem", "locks", "daos://tank/tree/file"], Some("daos://tank/tree/absent")),
+        (&["filesystem", "stats", "--all"], None),
         (&["filesystem", "du", "daos://tank/tree/"], Some("daos://tank/tree/absent")),
         (&["filesystem", "find", "daos://tank/tree/"], Some("daos://tank/tree/absent")),
         (&["filesystem", "account", "tank/tree"], Some("tank/absent")),
@@ -214,6 +216,11 @@ pub fn every_command() {
     ];
     let last: &[(&[&str], Option<&str>)] = &[
         (&["container", "set-owner", "--user", "7", "tank", "tree"], Some("absent")),
+        (&["container", "list", "tank"], Some("absent")),
+        (&["client", "list", "--pool", "tank"], Some("absent")),
+        (&["client", "evict", "--user", "7"], Some("absent")),
+        (&["client", "blocks"], None),
+        (&["client", "unblock", "--user", "7"], Some("7")),
         (&["pool", "evict", "tank"], Some("absent")),
         (&["pool", "destroy", "--force", "tank"], Some("tank")),
         (&["storage", "format"], None),
@@ -247,8 +254,8 @@ pub fn every_command() {
             assert!(value["status"].as_i64().is_some_and(|status| status > 0), "{wrong:?}: {value}");
         }
     }
-    // It asks a mount: `scripts/programs.sh` has one.
-    untried.retain(|command| command != "daos filesystem query");
+    // These ask a mount: `scripts/programs.sh` and `tests/test_mount_usage.py` have one.
+    untried.retain(|command| command != "daos filesystem query" && command != "daos filesystem log");
     assert_eq!(untried, [""; 0], "commands without a test");
     // A wrong command line, and no engine.
     let output = engine.dmg(&["pool", "create", "-j", "--size", "plenty", "tank"]);

@@ -27,6 +27,11 @@ use crate::access::AclCommand;
 pub struct Daos {
     #[command(flatten)]
     pub system: SystemArguments,
+    /// Open the container as an administrator, whatever its access list says: to read it, and to take snapshots for a backup.
+    ///
+    /// It changes no data, and destroys only the snapshots that were taken so. Each such open is in the audit log.
+    #[arg(long, global = true)]
+    pub as_admin: bool,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -463,6 +468,13 @@ pub enum FilesystemCommand {
     Query {
         /// The folder where it is mounted.
         path: PathBuf,
+    },
+    #[command(flatten)]
+    Usage(super::mount_usage::MountUsage),
+    /// Who has locked a file: each lock with its client, node and process.
+    Locks {
+        /// daos://POOL/CONT/PATH, or a path on a mount
+        path: String,
     },
     /// What has changed in a tree between two moments: added (+), removed (-), changed (~).
     Diff {

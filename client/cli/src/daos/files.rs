@@ -184,6 +184,8 @@ pub async fn run(client: &Client, command: FilesystemCommand, json_wanted: bool)
         FilesystemCommand::Verify(_) | FilesystemCommand::Accounting(_) => {
             unreachable!("it connects by itself")
         }
+        FilesystemCommand::Usage(_) => unreachable!("it asks no engine"),
+        FilesystemCommand::Locks { path } => super::locks::run(client, &options::place_of(&path)?).await,
         FilesystemCommand::Query { path } => options::query(&path),
         FilesystemCommand::Diff { path, from, to } => {
             diff::run(client, &path.parse()?, &from, to.as_deref()).await

@@ -9,6 +9,8 @@ mod containers;
 mod diff;
 mod epochs;
 mod files;
+mod locks;
+mod mount_usage;
 mod objects;
 mod options;
 mod past;
@@ -22,7 +24,10 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use daos::{Capabilities, Client, Container, OpenOptions, Pool};
-use daos_program::output::{Answer, Failure, finish, finish_partly, parse};
+use daos_program::{
+    output::{Answer, Failure, finish, finish_partly, parse},
+    system::Role,
+};
 
 use self::{
     arguments::{Command, ContainerCommand, ContainerPath, Daos, FilesystemCommand, PoolCommand},
@@ -33,7 +38,7 @@ use crate::{completion::completion, pools};
 
 /// The program.
 pub fn main() -> ExitCode {
-    let arguments: Daos = match parse("daos") {
+    let mut arguments: Daos = match parse("daos") {
         Ok(arguments) => arguments,
         Err(code) => return code,
     };
@@ -41,6 +46,19 @@ pub fn main() -> ExitCode {
         return finish("daos", false, Ok(completion(shell, &mut Daos::command(), "daos")));
     }
     let json = arguments.system.json;
+    if arguments.as_admin {
+        if matches!(arguments.command, Command::Container(ContainerCommand::Create { .. })) {
+            return finish(
+                "daos",
+                json,
+                Err(Failure::new(22, "--as-admin only reads, so it makes no container; leave it out")),
+            );
+        }
+        arguments.system.role = Role::Backup;
+    }
+    if let Command::Filesystem(FilesystemCommand::Usage(command)) = &arguments.command {
+        return finish("daos", json, mount_usage::run(command, json));
+    }
     if let Command::Agent(agent) = &arguments.command {
         return finish("daos", json, agent::run(&arguments.system, agent));
     }

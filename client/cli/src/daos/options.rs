@@ -95,11 +95,16 @@ pub const MOUNT_STATE: &str = "user.daos.mount";
 
 /// What the mount says whose root this is, and who has mounted it.
 fn mount_state(path: &Path) -> Result<(serde_json::Value, Identity), Failure> {
-    let mut room = vec![0; 4096];
+    ask_mount(path, MOUNT_STATE)
+}
+
+/// The same for any extended attribute in which a mount tells of itself.
+pub fn ask_mount<T: serde::de::DeserializeOwned>(path: &Path, name: &str) -> Result<(T, Identity), Failure> {
+    let mut room = vec![0; daos_program::mount_usage::VALUE_BYTES_MAX];
     // Both come from one descriptor: a mount that lies over another one may go away after it has answered.
     let read = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).and_then(|top| {
         let pinned = format!("/proc/self/fd/{}", top.as_raw_fd());
-        let length = rustix::fs::getxattr(pinned, MOUNT_STATE, &mut room[..])?;
+        let length = rustix::fs::getxattr(pinned, name, &mut room[..])?;
         Ok((length, mounter_of(&top, path).ok_or(rustix::io::Errno::NODATA)?))
     });
     let (length, mounter) = read.map_err(|error| {

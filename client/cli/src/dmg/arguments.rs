@@ -53,6 +53,9 @@ pub enum Command {
     /// Containers, regardless of their access lists.
     #[command(subcommand, visible_alias = "cont")]
     Container(ContainerCommand),
+    /// Programs, mounts and gateways that are connected: list them, and stop some.
+    #[command(subcommand)]
+    Client(super::clients::ClientCommand),
     /// Users who come over the network.
     #[command(subcommand)]
     User(UserCommand),
@@ -92,12 +95,7 @@ pub enum SystemCommand {
     },
     /// Engines and their state.
     Query,
-    /// The busiest users and containers: their calls and bytes in a second, over all targets.
-    ///
-    /// It measures for a second, or since the last call if that was within ten. Queued is the part of the calls that had to wait,
-    /// because they exceeded a fair share. All users of a mount count as the user who has mounted it.
-    #[command(after_help = "Example: watch -n 2 dmg system top")]
-    Top,
+    Top(super::top::Top),
     /// Stop the engines cleanly: all of this machine, or those of --ranks.
     ///
     /// Mounts with write-back store their changes first; it refuses if one does not.
@@ -251,6 +249,14 @@ impl Ranks {
 
 #[derive(Debug, Subcommand)]
 pub enum ContainerCommand {
+    /// All containers of a pool with owner, size, snapshots and open handles. With -j also their access lists.
+    ///
+    /// The size is that of one replica, with snapshots and history. To back a container up, use daos --as-admin.
+    #[command(visible_alias = "ls")]
+    List {
+        /// Label or UUID of the pool.
+        pool: String,
+    },
     /// Give a container to another user or group, for example after its owner has left.
     ///
     /// Administrators need no entry in any access list for this. The new owner can always read and change the container's list, with

@@ -46,7 +46,7 @@ pub fn run(arguments: &SystemArguments, config: &Path) -> Answer {
     let connected = System::find_while(named, || begun.elapsed() < TIME_MAX / 2).and_then(|system| {
         // Calls end a moment before the check, so that it can show their last error.
         let limit = left().saturating_sub(Duration::from_secs(1));
-        Client::connect_with(&system, FabricChoice::Nearest, daos::client_config(Some(limit))?).map(Connected)
+        Client::connect_with(&system, FabricChoice::Nearest, arguments.config(Some(limit))?).map(Connected)
     });
     // The findings say which engine is silent.
     daos::set_warning_handler(|_| {});

@@ -34,7 +34,7 @@ const SILENT: Duration = Duration::from_secs(2);
 pub async fn run(client: &Client, command: SystemCommand) -> Result<Answer, Failure> {
     match command {
         SystemCommand::Query => query(client).await,
-        SystemCommand::Top => super::top::run(client).await,
+        SystemCommand::Top(top) => super::top::run(client, &top).await,
         SystemCommand::Stop(engines) => stop::run(client, engines).await,
         SystemCommand::GetProp => properties::run(client, None).await,
         SystemCommand::SetProp { property } => properties::run(client, Some(property)).await,

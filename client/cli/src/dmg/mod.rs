@@ -2,6 +2,8 @@
 
 mod arguments;
 mod check;
+mod clients;
+mod containers;
 mod drives;
 mod format;
 mod format_hosts;
@@ -30,7 +32,7 @@ use clap::CommandFactory;
 use daos::{Client, MemberState, PoolSize, PoolSpec, Redundancy};
 use daos_program::{
     output::{Answer, Failure, finish, finish_partly, parse},
-    system::{Connected, TIMEOUT},
+    system::{Connected, Role, TIMEOUT},
 };
 use daos_types::show_size;
 use daos_xstream::{
@@ -53,7 +55,7 @@ const CLOSING: Duration = Duration::from_secs(2);
 
 /// The program.
 pub fn main() -> ExitCode {
-    let arguments: Dmg = match parse("dmg") {
+    let mut arguments: Dmg = match parse("dmg") {
         Ok(arguments) => arguments,
         Err(code) => return code,
     };
@@ -62,6 +64,10 @@ pub fn main() -> ExitCode {
     }
     daos::set_warning_handler(|text| daos_program::output::warn(&format!("dmg: {text}")));
     let json = arguments.system.json;
+    arguments.system.role = match &arguments.command {
+        Command::System(SystemCommand::Top(top)) if top.paths => Role::Backup,
+        _ => Role::Manager,
+    };
     let outcome = match arguments.command {
         // These work without an engine, too.
         Command::System(SystemCommand::Init(init)) => init::run(&init, json),
@@ -114,7 +120,11 @@ async fn run(client: &Client, command: Command) -> Result<Answer, Failure> {
             drives::list(client, rank).await
         }
         Command::Storage(StorageCommand::Query(StorageQuery::Usage)) => storage::usage(client).await,
-        Command::Network(NetworkCommand::Test { ranks }) => network::test(client, &ranks::all(&ranks)).await,
+        Command::Network(NetworkCommand::Test { ranks, all_pairs }) => {
+            network::test(client, &ranks::all(&ranks), all_pairs).await
+        }
+        Command::Client(command) => clients::run(client, command).await,
+        Command::Container(ContainerCommand::List { pool }) => containers::list(client, &pool).await,
         Command::System(command) => members::run(client, command).await,
         Command::Container(ContainerCommand::SetOwner { pool, container, new }) => {
             owner::set_as_administrator(client, (&pool, &container), &new).await

@@ -14,7 +14,7 @@ use daos_xstream::{Class, Either, Env, Spawn, race, sync::Notify};
 use rustix::io::Errno;
 
 use crate::{
-    calls::{Call, attributes, data, files, flags, listing, locks, making, names, nfs, space, xattrs},
+    calls::{Call, attributes, data, files, flags, listing, locks, making, names, nfs, space, usage, xattrs},
     errors::{EAGAIN, EIO, ENOSYS, ESTALE, PARKED, Refused},
     fuse::{
         Device, Malformed, Received, Request,
@@ -221,7 +221,7 @@ impl Kernel {
                     |refused| if follows_path && tree.session().is_lost() { ESTALE } else { refused },
                 )
             });
-            kernel.finish(&call, work).await;
+            kernel.finish(&call, pin!(usage::metered(tree, &call, work))).await;
             kernel.under_way.update(|calls| calls - 1);
         });
     }

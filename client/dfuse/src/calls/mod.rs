@@ -20,6 +20,7 @@ pub mod privileges;
 pub mod quotas;
 pub mod space;
 mod undo;
+pub mod usage;
 pub mod xattrs;
 
 pub use call::Call;

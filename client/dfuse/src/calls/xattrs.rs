@@ -15,7 +15,7 @@ use crate::{
         attributes::on_file_or_successor,
         flags, past,
         privileges::{CAPABILITY, SETGID},
-        quotas,
+        quotas, usage,
     },
     errors::{EINVAL, ENODATA, EOPNOTSUPP, ERANGE, Refused, stale_if_gone},
     fuse::abi::{SETXATTR_ACL_KILL_SGID, SizeOut, feature},
@@ -81,6 +81,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
         STATE if call.node() == ROOT => tree.state(),
         // A stored one would make a folder look like the mount of another container.
         STATE => return Err(ENODATA),
+        _ if usage::is_xattr(name) => usage::xattr(tree, call, name)?,
         _ if quotas::is_xattr(name) => Box::pin(quotas::xattr(tree, call, name)).await?,
         _ if !is_kept(name) => return Err(EOPNOTSUPP),
         _ => stored(tree, call).await?.remove(name).ok_or(ENODATA)?,
@@ -99,7 +100,9 @@ pub async fn list(tree: &Tree, call: &Call) -> Outcome {
     let room = call.arguments().take()?;
     check_owner(tree, call).await?;
     let names = stored(tree, call).await?.into_keys();
-    let shown = names.filter(|name| name != STATE && (call.header().uid == 0 || !name.starts_with(TRUSTED)));
+    let shown = names.filter(|name| {
+        name != STATE && !usage::is_xattr(name) && (call.header().uid == 0 || !name.starts_with(TRUSTED))
+    });
     answer(room, shown.flat_map(|name| name.into_iter().chain([0])).collect())
 }
 
@@ -143,7 +146,12 @@ pub async fn remove(tree: &Tree, call: &Call) -> Outcome {
 }
 
 fn changeable(tree: &Tree, call: &Call, name: &[u8]) -> Result<Rc<Entry>, Refused> {
-    if !is_kept(name) || quotas::is_xattr(name) || name == STATE || name == CONTAINER && call.node() == ROOT {
+    if !is_kept(name)
+        || quotas::is_xattr(name)
+        || usage::is_xattr(name)
+        || name == STATE
+        || name == CONTAINER && call.node() == ROOT
+    {
         return Err(EOPNOTSUPP);
     }
     let entry = tree.nodes.changeable(call.node())?;

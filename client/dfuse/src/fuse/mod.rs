@@ -9,7 +9,6 @@ mod device;
 mod handshake;
 mod invalidation;
 pub mod mounting;
-pub mod table;
 
 pub use control::Control;
 pub use device::{Arguments, Device, Malformed, Received, Request};

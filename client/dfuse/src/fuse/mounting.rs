@@ -25,7 +25,7 @@ use rustix::{
     process::{getgid, getuid},
 };
 
-use super::{device::TRANSFER_BYTES_MAX, table};
+use super::device::TRANSFER_BYTES_MAX;
 
 const HELPER: &str = "fusermount3";
 
@@ -69,7 +69,7 @@ fn device_of(folder: impl AsFd, path: &Path, flags: AtFlags) -> io::Result<Strin
 /// Takes the mount of `device` out of the tree, wherever it is by now, with its bind mounts. It ends when its last file is closed.
 pub fn unmount(device: &str) -> io::Result<()> {
     let places = || {
-        let own = table::mounts()?.into_iter().filter(|mount| mount.device == device);
+        let own = daos_program::mounts::mounts()?.into_iter().filter(|mount| mount.device == device);
         io::Result::Ok(Vec::from_iter(own.map(|mount| mount.place)))
     };
     let mut outcome = Ok(());

@@ -21,7 +21,7 @@ use daos_xstream::{Class, Clock, Either, Env, Spawn, join_all, race, spawn_joine
 use signal_hook::iterator::Signals;
 
 use crate::{
-    calls::{files, kernel::Kernel, locks},
+    calls::{files, kernel::Kernel, locks, usage},
     fuse::{
         Device, Features, Invalidator,
         abi::feature,
@@ -82,6 +82,7 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
         keep_buffers(kernel.relay.clone(), client.env().clone()),
     );
     scheduler.spawn(Class::Foreground, "hello", say_hello(kernel.clone()));
+    scheduler.spawn(Class::Foreground, "report", usage::report(kernel.clone()));
     scheduler.spawn(Class::Foreground, "signals", ending::obey_signals(kernel.tree.clone(), orders.clone()));
     let ended = loop {
         match client.block_on(race(kernel.unmounted(), orders.next())) {
@@ -193,12 +194,28 @@ fn unless_mounted(place: &Path) -> Result<(), Failure> {
     }
 }
 
+/// All servers of one keeper are one client. A mount for all users belongs to no job, wherever it was started.
+fn client_config(mount: &Mount) -> Result<daos::ClientConfig, Failure> {
+    let mut config = daos::client_config(Some(mount.timeout))?;
+    if let Some(own) = &mut config.description {
+        let keeper = format!(
+            "{} {} {}",
+            own.process.host,
+            std::os::unix::process::parent_id(),
+            mount.mountpoint.display()
+        );
+        own.identify_by(keeper.as_bytes());
+        own.process.job.take_if(|_| mount.is_for_all);
+    }
+    Ok(config)
+}
+
 /// The path of the command line may have newer addresses than `earlier`. It may also have gone, or lead to another system.
 fn connect(arguments: &Dfuse, mount: &Mount, earlier: Option<&System>) -> Result<(System, Client), Failure> {
     let named = arguments.system.dir.as_deref().or(arguments.system.agent_file.as_deref());
     let named = mount.directory.as_deref().or(named).map(as_typed);
     daos::set_warning_handler(|text| warn(&format!("dfuse: {text}")));
-    let config = daos::client_config(Some(mount.timeout))?;
+    let config = client_config(mount)?;
     #[allow(clippy::disallowed_methods, reason = "the mount lives in the real world")]
     let begun = Instant::now();
     let may_come = mount.is_from_table && mount.directory.as_ref().is_none_or(|folder| folder.is_dir());
@@ -220,6 +237,7 @@ fn connect(arguments: &Dfuse, mount: &Mount, earlier: Option<&System>) -> Result
             }
             connected => {
                 let (system, client) = connected?;
+                client.caller().traffic().time_engines();
                 client.use_data_threads(mount.data_threads.map_or_else(DataThreads::from_environment, Ok)?);
                 return Ok((system, client));
             }

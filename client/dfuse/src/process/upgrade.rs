@@ -17,6 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use daos_program::mounts::{Mounted, mounts};
 use daos_program::output::{Answer, Failure, finish, finish_partly, table};
 use daos_xstream_local::peer_credentials;
 use rustix::{
@@ -30,10 +31,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::{
-    fuse::{
-        mounting,
-        table::{Mounted, mounts},
-    },
+    fuse::mounting,
     process::keeper::link::{
         Heard, Link, Outcome, Request, {self},
     },
@@ -152,7 +150,7 @@ fn upgrade_each(mounts: Vec<Mounted>) -> io::Result<Vec<Row>> {
             let is_passed_over = mount.user != geteuid().as_raw() && slow().contains(&mount.user);
             let result = match is_passed_over {
                 true => Verdict::Failed { reason: "another mount of its user has not answered".to_owned() },
-                false => mount.upgrade(&names),
+                false => verdict(&mount, &names),
             };
             if matches!(result, Verdict::Failed { .. }) && begun.elapsed() >= CONNECTING_MAX {
                 slow().insert(mount.user);
@@ -168,58 +166,56 @@ fn upgrade_each(mounts: Vec<Mounted>) -> io::Result<Vec<Row>> {
     Ok(rows)
 }
 
-impl Mounted {
-    /// `names` are those of all abstract sockets.
-    fn upgrade(&self, names: &BTreeSet<&str>) -> Verdict {
-        let reason = match self.ask(names) {
-            Ok(Some(Outcome::Upgraded { from, to, program, pid, paused_ms })) => {
-                return Verdict::Upgraded { from, to, program, pid, paused_ms };
-            }
-            Ok(Some(Outcome::Failed { reason })) => reason,
-            Ok(None) => return Verdict::LeftAlone { reason: NO_KEEPER.to_owned() },
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                "its dfuse is stopped or busy; try again".to_owned()
-            }
-            Ok(Some(Outcome::Begun)) | Err(_) => "the mount has ended".to_owned(),
-        };
-        Verdict::Failed { reason }
-    }
-
-    /// `None`: it has no keeper.
-    fn ask(&self, names: &BTreeSet<&str>) -> io::Result<Option<Outcome>> {
-        let Some(keeper) = self.connect(names)? else { return Ok(None) };
-        let hear = |time| {
-            sockopt::set_socket_timeout(&keeper, sockopt::Timeout::Recv, Some(time))?;
-            match keeper.receive()? {
-                Heard::Message(outcome, _) => Ok(Some(outcome)),
-                Heard::Unknown | Heard::End => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
-            }
-        };
-        keeper.send(&Request::Upgrade, &[])?;
-        hear(BEGINNING_MAX).and_then(|_| hear(ANSWER_MAX))
-    }
-
-    /// Passes over the sockets of strangers. It waits only if no other socket is the keeper's, and a queue is full.
-    fn connect(&self, names: &BTreeSet<&str>) -> io::Result<Option<Link>> {
-        let (prefix, deadline) = (link::name_prefix(&self.device), Instant::now() + CONNECTING_MAX);
-        while Instant::now() < deadline {
-            let mut is_full = false;
-            for name in names.range(prefix.as_str()..).take_while(|name| name.starts_with(&prefix)) {
-                let keeper = Link(link::socket(SocketFlags::NONBLOCK)?);
-                let connected = SocketAddrUnix::new_abstract_name(name.as_bytes())
-                    .and_then(|name| net::connect(&keeper, &name));
-                is_full |= connected == Err(Errno::AGAIN);
-                let peer = connected.and_then(|()| peer_credentials(&keeper));
-                if peer.is_ok_and(|peer| peer.uid == 0 || peer.uid == self.user) {
-                    rustix::io::ioctl_fionbio(&keeper, false)?;
-                    return Ok(Some(keeper));
-                }
-            }
-            if !is_full {
-                return Ok(None);
-            }
-            thread::sleep(Duration::from_millis(1));
+/// `names` are those of all abstract sockets.
+fn verdict(mount: &Mounted, names: &BTreeSet<&str>) -> Verdict {
+    let reason = match ask(mount, names) {
+        Ok(Some(Outcome::Upgraded { from, to, program, pid, paused_ms })) => {
+            return Verdict::Upgraded { from, to, program, pid, paused_ms };
         }
-        Err(io::ErrorKind::WouldBlock.into())
+        Ok(Some(Outcome::Failed { reason })) => reason,
+        Ok(None) => return Verdict::LeftAlone { reason: NO_KEEPER.to_owned() },
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            "its dfuse is stopped or busy; try again".to_owned()
+        }
+        Ok(Some(Outcome::Begun)) | Err(_) => "the mount has ended".to_owned(),
+    };
+    Verdict::Failed { reason }
+}
+
+/// `None`: it has no keeper.
+fn ask(mount: &Mounted, names: &BTreeSet<&str>) -> io::Result<Option<Outcome>> {
+    let Some(keeper) = connect(mount, names)? else { return Ok(None) };
+    let hear = |time| {
+        sockopt::set_socket_timeout(&keeper, sockopt::Timeout::Recv, Some(time))?;
+        match keeper.receive()? {
+            Heard::Message(outcome, _) => Ok(Some(outcome)),
+            Heard::Unknown | Heard::End => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
+        }
+    };
+    keeper.send(&Request::Upgrade, &[])?;
+    hear(BEGINNING_MAX).and_then(|_| hear(ANSWER_MAX))
+}
+
+/// Passes over the sockets of strangers. It waits only if no other socket is the keeper's, and a queue is full.
+fn connect(mount: &Mounted, names: &BTreeSet<&str>) -> io::Result<Option<Link>> {
+    let (prefix, deadline) = (link::name_prefix(&mount.device), Instant::now() + CONNECTING_MAX);
+    while Instant::now() < deadline {
+        let mut is_full = false;
+        for name in names.range(prefix.as_str()..).take_while(|name| name.starts_with(&prefix)) {
+            let keeper = Link(link::socket(SocketFlags::NONBLOCK)?);
+            let connected = SocketAddrUnix::new_abstract_name(name.as_bytes())
+                .and_then(|name| net::connect(&keeper, &name));
+            is_full |= connected == Err(Errno::AGAIN);
+            let peer = connected.and_then(|()| peer_credentials(&keeper));
+            if peer.is_ok_and(|peer| peer.uid == 0 || peer.uid == mount.user) {
+                rustix::io::ioctl_fionbio(&keeper, false)?;
+                return Ok(Some(keeper));
+            }
+        }
+        if !is_full {
+            return Ok(None);
+        }
+        thread::sleep(Duration::from_millis(1));
     }
+    Err(io::ErrorKind::WouldBlock.into())
 }

@@ -2,7 +2,10 @@
 
 use std::{fs, process, sync::LazyLock, time::Duration};
 
-use daos::ClientClock;
+use daos::{
+    ClientClock,
+    clients::{Claim, ClientDescription},
+};
 use daos_xstream::Clock;
 use linux_raw_sys::general::{
     __NR_open_by_handle_at, __NR_pwritev2, __NR_renameat, __NR_renameat2, CAP_DAC_READ_SEARCH,
@@ -96,6 +99,14 @@ async fn system_call(clock: &ClientClock, thread: u32) -> Option<(u32, Vec<u64>)
     let number = words.next()?.parse().ok()?;
     let argument = |word: &str| u64::from_str_radix(word.strip_prefix("0x")?, 16).ok();
     Some((number, words.map_while(argument).collect()))
+}
+
+/// The job that a thread's process was started in. It can wait for a call of that process, so it must not run on the mount's own thread.
+pub fn job(thread: u32) -> Option<Claim> {
+    let environment = read(thread, "environ");
+    let value =
+        |name: &str| environment.split('\0').find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='));
+    ClientDescription::JOB_VARIABLES.into_iter().filter_map(value).find(|job| !job.is_empty()).map(Claim::new)
 }
 
 /// Whether it has this supplementary group.

@@ -1,11 +1,13 @@
 //! What a mount keeps between requests. [`tree`] joins the parts. Nothing here sees a request under way.
 
+pub mod access_log;
 pub mod answers;
 pub mod callers;
 pub mod census;
 pub mod exports;
 pub mod files;
 pub mod handles;
+pub mod jobs;
 pub mod listing;
 pub mod locks;
 pub mod long_answers;
@@ -21,3 +23,4 @@ pub mod settled;
 pub mod sizes;
 pub mod space;
 pub mod tree;
+pub mod usage;

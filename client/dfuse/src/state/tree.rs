@@ -3,6 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    time::Duration,
 };
 
 use daos::{Client, ClientEnv, fs::mount::Seen};
@@ -11,7 +12,7 @@ use daos_xstream::{Class, Clock, Env, Rng, Spawn, Time, sync::Semaphore};
 use serde_json::json;
 
 use crate::{
-    errors::Refused,
+    errors::{EPERM, Refused},
     fuse::{Features, Invalidator},
     log::warn,
     process::{arguments::Mount, orders::RELEASE},
@@ -28,8 +29,12 @@ use crate::{
         originals::Originals,
         parking::Parking,
         session::Session,
+        usage::Usage,
     },
 };
+
+/// A blocked mount asks the leader only once in this time.
+const BLOCK_KEPT_FOR: Duration = Duration::from_secs(1);
 
 pub struct Tree {
     pub env: ClientEnv,
@@ -46,6 +51,7 @@ pub struct Tree {
     pub originals: Rc<Originals>,
     pub unlocks: Unlocks,
     pub retries: Retries,
+    pub usage: Usage,
     /// The root, as it was seen last.
     pub root_seen: RefCell<Option<Seen>>,
     /// An evicted session had gathered changes, and no sync has reported that yet.
@@ -58,6 +64,8 @@ pub struct Tree {
     pub client: Client,
     session: RefCell<Rc<Session>>,
     reconnecting: Rc<Semaphore>,
+    /// When a block has last kept it from reconnecting.
+    refusal: Cell<Option<(Time, Refused)>>,
 }
 
 impl Tree {
@@ -83,6 +91,7 @@ impl Tree {
             originals: Rc::default(),
             unlocks: Unlocks::default(),
             retries: Retries::default(),
+            usage: Usage::new(&client),
             root_seen: RefCell::default(),
             has_lost_changes: Cell::new(false),
             parking: Parking::default(),
@@ -91,6 +100,7 @@ impl Tree {
             client,
             session: RefCell::new(Rc::new(session)),
             reconnecting: Semaphore::new(1),
+            refusal: Cell::new(None),
         }
     }
 
@@ -123,11 +133,18 @@ impl Tree {
         if !self.session().is_lost() {
             return Ok(());
         }
+        if let Some((_, refused)) =
+            self.refusal.get().filter(|(at, _)| self.now().since(*at) < BLOCK_KEPT_FOR)
+        {
+            return Err(refused);
+        }
         let name = self.settings.name();
         let session = Session::reopen(&self.client, &self.settings).await.map_err(
             |Failure { status, message, .. }| {
                 warn(&format!("dfuse: {name} was evicted, and cannot be opened again: {message}"));
-                Refused::of_status(status)
+                let refused = Refused::of_status(status);
+                self.refusal.set((refused == EPERM).then(|| (self.now(), refused)));
+                refused
             },
         )?;
         warn(&format!("dfuse: {name} was evicted, and is open again; programs must open their files again"));

@@ -11,10 +11,10 @@ mod reading;
 pub mod unchunking;
 mod writing;
 
-use std::{rc::Rc, sync::Arc};
+use std::{pin::pin, rc::Rc, sync::Arc};
 
 use async_trait::async_trait;
-use daos::{Capabilities, s3::S3Key};
+use daos::{Capabilities, clients::CallerName, s3::S3Key};
 use hyper::{HeaderMap, Method, Uri};
 use s3s::{
     S3, S3Request, S3Response, S3Result, TrailingHeaders,
@@ -44,6 +44,7 @@ struct Call {
     exchange: Rc<Exchange>,
     gateway: &'static Gateway,
     key: Rc<S3Key>,
+    caller: Rc<CallerName>,
     uri: Uri,
     /// None for a form, whose headers are not signed.
     headers: HeaderMap,
@@ -70,8 +71,11 @@ impl Call {
         if let pieces @ [_, ..] = &exchange.document.take()[..] {
             document::check(&pieces.concat())?;
         }
+        let caller =
+            Rc::new(crate::usage::caller(key.user.uid, exchange.line.borrow().client, &request.headers));
         Ok((
             Self {
+                caller,
                 exchange,
                 gateway,
                 key,
@@ -85,7 +89,8 @@ impl Call {
 
     async fn bucket(&self, name: &str, needed: Capabilities) -> Result<Rc<Bucket>> {
         let bucket = self.gateway.bucket(name).await?;
-        bucket.admit(&self.key, needed).map(|()| bucket)
+        bucket.admit(&self.key, needed)?;
+        self.exchange.bill.open(bucket.reporter(), &self.caller).map(|()| bucket)
     }
 
     async fn readable(&self, name: &str) -> Result<Rc<Bucket>> {
@@ -153,7 +158,8 @@ macro_rules! operations {
                 let work = SendWrapper::new(async {
                     let (call, input) = Call::of(request, stringify!($name)).await?;
                     let _turn = if stringify!($name).starts_with("list_") { Some(call.gateway.listings.acquire().await) } else { None };
-                    call.$name(input).await
+                    let exchange = call.exchange.clone();
+                    exchange.gateway.client.caller().traffic().counting(&exchange.bill.requests, pin!(call.$name(input))).await
                 });
                 work.await.map(S3Response::new).map_err(|error| error.0)
             })+

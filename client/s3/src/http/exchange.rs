@@ -36,6 +36,7 @@ use crate::{
     log::Line,
     memory::{Charge, DOCUMENTS, SMALL_PIECE, Shares},
     store::transfer::Stream,
+    usage::Bill,
 };
 use hyper::header::CONTENT_LENGTH;
 
@@ -63,6 +64,7 @@ pub struct Exchange {
     pub content: RefCell<Option<Stream>>,
     /// Headers of the answer for which `s3s` has no field.
     pub headers: RefCell<HeaderMap>,
+    pub bill: Bill,
     begun: Time,
 }
 
@@ -79,6 +81,7 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         let micros = self.gateway.clock().now().since(self.begun).as_micros() as u64;
+        self.bill.close(&self.line.borrow());
         self.gateway.log.add(Line { micros, ..self.line.take() });
     }
 }
@@ -325,6 +328,7 @@ pub async fn answer(
         is_form: Cell::new(false),
         content: RefCell::default(),
         headers: RefCell::default(),
+        bill: Bill::default(),
         begun: gateway.clock().now(),
     });
     // An empty body gets no "100 Continue". Older versions of botocore then misread the next answer on that connection.

@@ -38,6 +38,7 @@ use uuid::Uuid;
 
 use crate::refusal::Refusal;
 
+pub mod gathering;
 mod relay;
 mod slow;
 mod unreached;

@@ -31,7 +31,7 @@ use super::{Engines, slow::is_slow};
 /// The leader calls up to so many engines itself.
 const DIRECT_MAX: usize = 64;
 /// Beyond that, it shares them among so many relays.
-const RELAYS: usize = 32;
+pub(super) const RELAYS: usize = 32;
 /// Bytes of the answers in one call, at most. They fit into a message.
 const ANSWERS_BYTES_MAX: usize = 12 << 10;
 /// The longest encoding of a number, and of what surrounds an answer.
@@ -53,6 +53,7 @@ fn answer_bytes(order: &Order) -> Option<usize> {
         Order::Hosted { order: HostOrder::Pass(order), .. } => return answer_bytes(order),
         Order::MapVersion { map, .. } if map.as_ref().is_none_or(|changes| changes.from != 0) => 1,
         Order::HandleInstall(_)
+        | Order::HandleInstallOf(..)
         | Order::HandleRevoke { .. }
         | Order::HandleClose { .. }
         | Order::HistoryChanged { .. }

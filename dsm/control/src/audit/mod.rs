@@ -204,7 +204,7 @@ impl<E: Env> Audited<E> {
         let is_denied = result.as_ref().is_err_and(|refusal| is_denial(refusal.status));
         let module = self.module;
         let is_first_try = || {
-            (module, ask.procedure) == (module::POOL, pool::CONNECT)
+            matches!((module, ask.procedure), (module::POOL, pool::CONNECT | pool::CONNECT_DESCRIBED))
                 && service.handles.is_first_try_of_reader(ask) == Ok(true)
         };
         let (kind, mut record) = match self.change.take() {

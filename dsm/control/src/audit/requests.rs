@@ -3,6 +3,7 @@
 use daos_dsm::{
     access::{Acl, Identity},
     rpc::{
+        clients::{ClientEvict, ClientUnblock, Selector},
         clocks::SetTime,
         contacts::SetReplicas,
         container,
@@ -36,7 +37,7 @@ use super::{
     budget::Kind,
     record::{Caller, Outcome, Record, shortened},
 };
-use crate::pool_service::{Ask, PoolService, state::Tables};
+use crate::pool_service::{Ask, PoolService, connect_request, state::Tables};
 
 /// Names of attributes that one line holds.
 const NAMES_MAX: usize = 8;
@@ -58,7 +59,7 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
         POOL_LIST | POOL_LOOKUP | POOL_QUERY | POOL_TIERS | POOL_VPOOLS | POOL_FAULT_DOMAINS
         | STORAGE_QUERY | CACHE_QUERY | MEMBERS | MEMBERS_REMOVED | EVENTS | NOTICES | FINDINGS
         | USER_LIST | NODE_LIST | QUOTA_LIST | BUDGET_QUERY | S3_USERS | TOP | PREPARE_STOP
-        | CHECK_FEATURE_LEVEL | MACHINES => false,
+        | CHECK_FEATURE_LEVEL | MACHINES | CLIENTS | CLIENT_BLOCKS | TOP_BY | CONTAINERS => false,
         POOL_PROPERTIES => ask.body::<PoolPropertiesRequest>()?.change.is_some(),
         ALL_PROPERTIES => ask.body::<PropertiesRequest>()?.change.is_some(),
         SET_REPLICAS => ask.body::<SetReplicas>()?.ranks.is_some(),
@@ -85,8 +86,8 @@ fn changes_system<E: Env>(ask: &Ask<E>) -> Result<bool, Refusal> {
 fn kind_in_pool(procedure: u8) -> Option<Kind> {
     use pool::*;
     match procedure {
-        CONNECT | DISCONNECT | QUERY | QUERY_SPACE | SPACE | LIST_CONTAINERS | ATTRIBUTES_GET | GET_ACL
-        | QUOTAS => None,
+        CONNECT | CONNECT_DESCRIBED | DESCRIBE | DISCONNECT | QUERY | QUERY_SPACE | SPACE
+        | LIST_CONTAINERS | ATTRIBUTES_GET | GET_ACL | QUOTAS => None,
         ATTRIBUTES_SET => Some(Kind::Routine),
         _ => Some(Kind::Change),
     }
@@ -102,17 +103,23 @@ fn open_and_evicts<E: Env>(ask: &Ask<E>) -> Result<(ContainerOpen, Evicts), Refu
     }
 }
 
+fn is_administrators<E: Env>(ask: &Ask<E>) -> bool {
+    ask.procedure == container::OPEN
+        && ask.body().is_ok_and(|(_, terms): (ContainerOpen, OpenTerms)| terms.as_administrator)
+}
+
 fn kind_in_container<E: Env>(ask: &Ask<E>) -> Result<Option<Kind>, Refusal> {
     use container::*;
     Ok(match ask.procedure {
         OPEN_LEVELLED | CLOSE | QUERY | INFO | LOOKUP | GET_ACL | ACL_TO_EDIT | ATTRIBUTES_GET
         | SNAPSHOT_LIST | SNAPSHOT_IDENTITY | COPY_GET_WHOLE | CLOCK_LOG | HANDLES_CLOSED | RECOUNT
-        | REACH | QUOTAS | ORIGIN => None,
+        | REACH | QUOTAS | ORIGIN | HOLDERS => None,
         // These are steps of reading and writing data.
         EPOCH_QUERY | EPOCH_HOLD | EPOCH_SLIP | EPOCH_FLUSH | EPOCH_DISCARD | EPOCH_COMMIT | EPOCH_WAIT
         | SETTLE | LEVEL_MAKE | FORGET_NOTES | CREDIT => None,
         ATTRIBUTES_SET | SNAPSHOT_CREATE | CLOSE_OTHERS => Some(Kind::Routine),
         OPEN_CLAIMED => ask.body::<(ContainerOpen, bool)>()?.1.then_some(Kind::Change),
+        OPEN if is_administrators(ask) => Some(Kind::Change),
         OPEN | OPEN_WITH_MODE => match open_and_evicts(ask)?.1 {
             Evicts::None => None,
             Evicts::Own => Some(Kind::Routine),
@@ -233,6 +240,13 @@ impl<E: Env> Line<'_, E> {
                 self.record.detail("expires", expires);
             }
             management::NODE_REVOKE => self.record.detail("node", ask.body::<NodeRevoke>()?.name),
+            management::CLIENT_EVICT => {
+                let ClientEvict { selector, seconds, is_immediate, .. } = ask.body()?;
+                self.selector(selector);
+                self.record.detail("seconds", seconds);
+                self.record.detail("now", is_immediate.then_some(true));
+            }
+            management::CLIENT_UNBLOCK => self.selector(ask.body::<ClientUnblock>()?.selector),
             management::S3 => self.s3(ask.body::<(Identity, S3Request)>()?.1),
             _ => self.engines()?,
         }
@@ -274,6 +288,13 @@ impl<E: Env> Line<'_, E> {
         Ok(())
     }
 
+    fn selector(&mut self, Selector { client, uid, job, host }: Selector) {
+        self.record.detail("client", client);
+        self.record.detail("user", uid);
+        self.record.detail("job", job);
+        self.record.detail("node", host);
+    }
+
     fn pool_create(&mut self, request: &PoolCreate) {
         self.rename("pool_create");
         self.record.pool = Some(request.uuid);
@@ -302,8 +323,9 @@ impl<E: Env> Line<'_, E> {
     fn pool_request(&mut self) -> Result<(), Refusal> {
         let ask = self.ask;
         match ask.procedure {
-            pool::CONNECT => {
-                let PoolConnect { pool, capabilities, .. } = ask.body()?;
+            pool::CONNECT | pool::CONNECT_DESCRIBED => {
+                let (PoolConnect { pool, capabilities, .. }, _) = connect_request(ask)?;
+                self.rename("pool_connect");
                 self.pool(&pool);
                 self.record.detail("permissions", capabilities.to_string());
                 return Ok(());
@@ -338,6 +360,10 @@ impl<E: Env> Line<'_, E> {
             container::OPEN | container::OPEN_WITH_MODE => {
                 let (open, evicts) = open_and_evicts(ask)?;
                 self.open(&open, evicts != Evicts::None);
+                if is_administrators(ask) {
+                    self.record.details.remove("permissions");
+                    self.record.detail("as_admin", true);
+                }
                 return Ok(());
             }
             _ => self.handle(ask.handle),

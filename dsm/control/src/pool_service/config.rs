@@ -45,6 +45,8 @@ pub struct ServiceConfig {
     pub open_files: daos_dsm_target::OpenFileLimits,
     /// Whether and how targets compare what they store with its checksums in the background.
     pub scrub: Option<ScrubConfig>,
+    /// While it leads, the engines time their links and drives, so that a slow one is named.
+    pub compares_speeds: bool,
     /// The system that the engine belongs to; `None`: it is alone.
     pub system: Option<SystemConfig>,
     /// A lone engine serves nobody, and writes the metadata of a system of one. Its next start may be as rank 0 of that.
@@ -110,6 +112,7 @@ impl Default for ServiceConfig {
             limits: Limits::default(),
             open_files: daos_dsm_target::OpenFileLimits::default(),
             scrub: Some(ScrubConfig::default()),
+            compares_speeds: false,
             system: None,
             founds: false,
         }

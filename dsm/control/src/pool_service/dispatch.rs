@@ -17,7 +17,8 @@ impl<E: Env> PoolService<E> {
     /// Answers a request to the pool module.
     pub async fn pool(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
         match ask.procedure {
-            pool::CONNECT => self.handles.connect(ask).await,
+            pool::CONNECT | pool::CONNECT_DESCRIBED => self.handles.connect(ask).await,
+            pool::DESCRIBE => answer(&self.handles.describe(ask).await?),
             pool::DISCONNECT => answer(&self.handles.disconnect_own(ask).await?),
             pool::QUERY | pool::QUERY_SPACE => answer(&self.queries.pool(ask).await?),
             pool::SPACE => answer(&Box::pin(self.surveyor.space_summary(ask)).await?),
@@ -77,6 +78,7 @@ impl<E: Env> PoolService<E> {
             container::ATTRIBUTES_SET => answer(&self.properties.set_container_attributes(ask).await?),
             container::ATTRIBUTES_GET => answer(&self.properties.container_attributes(ask).await?),
             container::CLOSE_OTHERS => answer(&self.handles.close_others(ask).await?),
+            container::HOLDERS => answer(&self.clients.holders(ask).await?),
             container::HANDLES_CLOSED => answer(&self.handles.handles_closed(ask).await?),
             procedure => {
                 let (pool, container) = self.epochs.serve(ask, procedure).await?;
@@ -88,10 +90,9 @@ impl<E: Env> PoolService<E> {
     /// Answers a target.
     pub async fn advise(&self, question: Question) -> Result<Advice, Refusal> {
         match question {
-            Question::Handle(handle) => Ok(Advice::Handle(self.handles.lookup(handle, None).await?)),
-            Question::HandleFor { handle, vpool } => {
-                Ok(Advice::Handle(self.handles.lookup(handle, Some(vpool)).await?))
-            }
+            Question::Handle(handle) => self.handles.lookup(handle, None).await,
+            Question::HandleFor { handle, vpool } => self.handles.lookup(handle, Some(vpool)).await,
+            Question::Blocks(skip) => self.blocks.advise(skip).await,
             Question::Rewrite { handle, epoch } => {
                 self.epochs.rewrite(handle, epoch)?;
                 // Another leader would go on taking the epoch for flushed.

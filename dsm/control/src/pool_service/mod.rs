@@ -6,6 +6,8 @@
 //! Leadership   leadership.rs        the session, the configuration, the feature level, the identity of callers
 //! TimeOfDay    time_of_day.rs       the present epoch, and its time of day
 //! Pools        pools/               the pools, by name and by handle
+//! Blocks       blocks.rs            the clients that an administrator keeps out
+//! Clients      clients.rs           who has the handles
 //! Admission    admission/           each change at most once; the request queues and places of users
 //! Recalls      credits/recall.rs    credits are taken back for changes that need their room
 //! Budgets      budgets/             who pays for metadata
@@ -26,6 +28,7 @@
 //!
 //! All parts work on [`PoolState`](state::PoolState), which is one pool in memory, and which a [command] changes. A part's folder
 //! also has the data that a pool keeps for that part. `targets.rs` and `routes.rs` carry orders to the targets.
+//! `system_records.rs` stores what belongs to no pool.
 //!
 //! # Invariants
 //!
@@ -41,7 +44,9 @@ use daos_xstream::Env;
 
 mod admission;
 mod ask;
+pub(crate) mod blocks;
 mod budgets;
+mod clients;
 pub(crate) mod command;
 mod config;
 mod containers;
@@ -61,6 +66,7 @@ mod routes;
 mod s3;
 pub(crate) mod state;
 mod surveys;
+mod system_records;
 mod targets;
 pub(crate) mod time_of_day;
 
@@ -68,15 +74,19 @@ pub(crate) use ask::{Ask, answer};
 pub use budgets::NO_METADATA_RESERVE;
 pub use config::{ServiceConfig, SystemConfig};
 pub use containers::MirrorLag;
+pub(crate) use handles::connect_request;
 pub(crate) use leadership::FEATURE_LEVEL_KEY;
 pub use limits::Limits;
 pub(crate) use pools::Reserved;
 pub(crate) use routes::{Host, Route, Routes};
 pub(crate) use state::map_records;
+pub(crate) use surveys::Rounds;
 pub(crate) use targets::{Reach, Targets};
 
 use admission::Admission;
+use blocks::Blocks;
 use budgets::Budgets;
+use clients::Clients;
 use command::Commands;
 use containers::Containers;
 use credits::{Credits, Recalls};
@@ -102,6 +112,8 @@ pub(crate) struct PoolService<E: Env> {
     pub leadership: Rc<Leadership<E>>,
     pub time: Rc<TimeOfDay<E>>,
     pub pools: Rc<Pools<E>>,
+    pub blocks: Rc<Blocks<E>>,
+    pub clients: Clients<E>,
     pub admission: Rc<Admission<E>>,
     recalls: Rc<Recalls<E>>,
     pub surveyor: Rc<Surveyor<E>>,
@@ -122,12 +134,15 @@ impl<E: Env> PoolService<E> {
         let leadership = Leadership::new(config, session, reach.is_wide());
         let time = TimeOfDay::new(env);
         let pools = Pools::new();
+        let (blocks, clients) =
+            (Blocks::new(env, &leadership, &pools), Clients::new(env, &leadership, &pools));
         let admission = Admission::new(env, &leadership, &pools);
         let recalls = Recalls::new(env, &leadership);
         let budgets = Budgets::new(env, &leadership, &pools, &recalls);
         let commands = Commands::new(env, &leadership, &time, &budgets);
         let surveyor = Surveyor::new(env, &pools, &admission);
-        let handles = Handles::new(env, &leadership, &time, &pools, &admission, &recalls, &commands);
+        let handles =
+            Handles::new(env, &leadership, &time, (&pools, &blocks), &admission, &recalls, &commands);
         let epochs = Epochs::new(env, &leadership, &time, &pools, &admission, &commands, &handles);
         let cuts = Cuts::new(env, &time, &pools);
         let quotas =
@@ -136,13 +151,15 @@ impl<E: Env> PoolService<E> {
         let containers = Containers::new(env, &leadership, &time, &pools, &commands, &handles);
         let properties = Properties::new(&time, &pools, &admission, &recalls, &commands, &handles, &quotas);
         let queries = Queries::new(&pools, &surveyor, &handles);
-        let s3 = S3Access::new(env, &leadership, &pools, &admission, &commands);
+        let s3 = S3Access::new(env, &leadership, (&pools, &blocks), &admission, &commands);
         Rc::new(Self {
             env: env.clone(),
             reach,
             leadership,
             time,
             pools,
+            blocks,
+            clients,
             admission,
             recalls,
             surveyor,

@@ -53,6 +53,16 @@ impl<T: Clone> Rounds<T> {
         if pool.tables.borrow().map.targets().len() <= EXACT_VPOOLS_MAX {
             return round.await;
         }
+        self.always_shared(env, age, round).await
+    }
+
+    /// The same, however small the system is.
+    pub async fn always_shared<E: Env>(
+        &self,
+        env: &E,
+        age: Duration,
+        round: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
         let (clock, arrived) = (env.clock(), env.clock().now());
         let known = || {
             let last = self.last.borrow();

@@ -112,6 +112,11 @@ impl<E: Env> Reach<E> {
         self.ask(TargetId { rank, index: 0 }, Order::Inventory(order)).await
     }
 
+    /// The other engines, if there are some.
+    pub fn others(&self) -> Option<&Engines<E>> {
+        self.others.as_deref()
+    }
+
     /// The world.
     pub(super) fn env(&self) -> &E {
         self.own.env()
@@ -215,6 +220,7 @@ fn missing(target: TargetId) -> Refusal {
 fn answer_without(order: &Order) -> Option<Answer> {
     match order {
         Order::HandleInstall(_)
+        | Order::HandleInstallOf(..)
         | Order::HandleRevoke { .. }
         | Order::HandleClose { .. }
         | Order::HistoryChanged { .. }

@@ -31,6 +31,7 @@ pub async fn start<E: Env>(env: &E, config: ServiceConfig, desk: &Desk<E>) -> Re
     tombstones::load(&system.service).await?;
     system.open_pools().await?;
     system.recover().await;
+    system.service.blocks.load()?;
     // What was finished may have later epochs than all that was there.
     system.set_clock().await?;
     if system.service.leadership.config.founds {

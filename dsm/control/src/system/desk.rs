@@ -126,6 +126,12 @@ const MANAGEMENT_PROCEDURES: &[(u8, &str)] = &[
     (procedures::POOL_TIERS, "pool_tiers"),
     (procedures::CACHE_QUERY, "cache_query"),
     (procedures::TOP, "top"),
+    (procedures::TOP_BY, "top_by"),
+    (procedures::CLIENTS, "clients"),
+    (procedures::CLIENT_EVICT, "client_evict"),
+    (procedures::CLIENT_BLOCKS, "client_blocks"),
+    (procedures::CLIENT_UNBLOCK, "client_unblock"),
+    (procedures::CONTAINERS, "containers"),
     (procedures::POOL_VPOOLS, "pool_vpools"),
     (procedures::POOL_FAULT_DOMAINS, "pool_fault_domains"),
     (procedures::MEMBERS_STOP, "members_stop"),
@@ -147,6 +153,8 @@ const MANAGEMENT_PROCEDURES: &[(u8, &str)] = &[
 ];
 const POOL_PROCEDURES: &[(u8, &str)] = &[
     (pool::CONNECT, "connect"),
+    (pool::CONNECT_DESCRIBED, "connect_described"),
+    (pool::DESCRIBE, "describe"),
     (pool::DISCONNECT, "disconnect"),
     (pool::QUERY, "query"),
     (pool::QUERY_SPACE, "query_space"),
@@ -198,6 +206,7 @@ const CONTAINER_PROCEDURES: &[(u8, &str)] = &[
     (container::SWAP_ACL, "swap_acl"),
     (container::RECOUNT, "recount"),
     (container::REACH, "reach"),
+    (container::HOLDERS, "holders"),
     (container::OPEN_WITH_MODE, "open_with_mode"),
     (container::QUOTAS, "quotas"),
     (container::CREDIT, "credit"),
@@ -286,6 +295,8 @@ impl<E: Env> Service<E> for Requests<E> {
                 Ok(turn) => turn,
                 Err(refusal) => return ask.responder.fail(refusal.status, &refusal.message),
             };
+            // A handle is known before its close, and after its open.
+            let is_counted = system.count_call(ask.handle);
             let result = {
                 let work = pin!(async {
                     if let Some(audited) = &mut audited {
@@ -300,6 +311,9 @@ impl<E: Env> Service<E> for Requests<E> {
                 });
                 system.service.admission.in_turn(turn, work).await
             };
+            if !is_counted {
+                system.count_call(ask.handle);
+            }
             if let Some(audited) = audited {
                 audited.end(&system.service, &ask, &result);
             }

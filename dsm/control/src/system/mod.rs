@@ -17,6 +17,7 @@
 //! | [`management`] | the procedures of administrators |
 //!
 //! Requests arrive at the [`desk`], and the [`register`] has the system's records. The routine questions of vpools travel in [`batches`].
+//! [`gathering`] sums figures of all engines, and [`speeds`] finds the slow ones. Other engines call at [`incoming`].
 //! [`System::new`] shows which part uses which.
 
 use std::rc::Rc;
@@ -35,12 +36,14 @@ use daos_xstream::{
 
 use self::{
     desk::Desk,
+    management::TopRounds,
     membership::{Keys, Maintenance, Member, Membership, Nodes, Properties, Roster},
     pools::{Maps, Orphans, Provisioner},
     register::Register,
     replication::Steering,
     seats::Seats,
     space::{Accounts, Cells, Offers, WeakData},
+    speeds::Speeds,
     time::Clocks,
 };
 use crate::{
@@ -52,6 +55,8 @@ mod alone;
 mod batches;
 mod desk;
 mod founding;
+mod gathering;
+mod incoming;
 mod leader;
 mod management;
 mod membership;
@@ -61,6 +66,7 @@ mod replication;
 mod seats;
 mod several;
 mod space;
+mod speeds;
 mod time;
 
 pub use management::{FindingKind, Survey, SystemUsage};
@@ -91,6 +97,8 @@ struct System<E: Env> {
     provisioner: Provisioner<E>,
     membership: Membership<E>,
     maintenance: Maintenance<E>,
+    speeds: Speeds<E>,
+    top_rounds: TopRounds,
 }
 
 /// Starts what runs on one xstream. To be called once on every xstream of the engine, at the same time. On the service xstream (core 0)
@@ -205,6 +213,8 @@ impl<E: Env> System<E> {
         Rc::new(Self {
             clocks: Clocks::new(&service, &roster, &seats),
             weak_data: WeakData::new(&service, &roster),
+            speeds: Speeds::new(&roster),
+            top_rounds: TopRounds::default(),
             service,
             register,
             roster,
@@ -253,6 +263,18 @@ impl<E: Env> System<E> {
         scheduler.spawn(Class::Service, "watch clocks", async move {
             let _ = race(system.service.leadership.over(), system.clocks.watch()).await;
         });
+        let system = self.clone();
+        scheduler.spawn(Class::Service, "watch blocks", async move {
+            let _ =
+                race(system.service.leadership.over(), system.service.blocks.watch(&system.service.reach))
+                    .await;
+        });
+        if self.service.leadership.config.compares_speeds {
+            let system = self.clone();
+            scheduler.spawn(Class::Service, "compare speeds", async move {
+                let _ = race(system.service.leadership.over(), system.speeds.watch()).await;
+            });
+        }
         if self.service.leadership.session.is_some() {
             let system = self.clone();
             scheduler.spawn(Class::Service, "keep floors", async move {

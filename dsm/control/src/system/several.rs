@@ -15,7 +15,6 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     convert::Infallible,
-    pin::pin,
     rc::Rc,
     time::Duration,
 };
@@ -24,12 +23,7 @@ use daos_dsm::{
     access::Revocations,
     client::new_uuid,
     rpc::{
-        control::{decode, encode},
-        engine::{
-            Asked, Grant, Join, Joined, LEASE, LEASE_WAITED, Present, REVOCATIONS_AT_ONCE, TimeTold, Told,
-            procedure,
-        },
-        long, module,
+        engine::{Asked, Grant, Join, Joined, LEASE, LEASE_WAITED, Present, REVOCATIONS_AT_ONCE, procedure},
         target::{Advice, Margin, Order, Question},
     },
 };
@@ -39,16 +33,15 @@ use daos_dsm_base::{
     refusal::Refusal,
     timeout_canaries::{FAR_MEMBER, FIXED_HASTE, NO_MARGIN, SLOW_LEADER, UNASKED_CLOCKS},
 };
-use daos_dsm_rdb::group::{self, Group, Session, canaries::ANY_SYSTEM};
+use daos_dsm_rdb::group::{self, Group, Session};
 use daos_dsm_target::{Ask, Host, ahead_for};
 use daos_types::Epoch;
 use daos_xstream::{
     Address, Bug, Class, Clock, CoreId, Either, Env, Media, Spawn, Time, race,
-    rpc::{Endpoint, Request, Responder, Service, Status},
+    rpc::{Endpoint, Status},
     sync::Notify,
     timeout,
 };
-use serde::Serialize;
 use uuid::Uuid;
 
 use super::{
@@ -56,7 +49,8 @@ use super::{
     alone::describe,
     batches::{Gathered, ask_together},
     desk::Desk,
-    membership::{MISFIT, granted_level, stopping},
+    incoming::Incoming,
+    membership::{BlockFollower, MISFIT, granted_level, stopping},
     register::Register,
     seats::Keeper,
     time::{ROUND_TRIP_MAX, Reading, TimeKeeper},
@@ -78,10 +72,10 @@ const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The ways of one xstream to the other engines, and theirs to it.
 pub struct Links<E: Env> {
-    env: E,
+    pub(super) env: E,
     endpoint: Endpoint<E>,
-    engines: Rc<Engines<E>>,
-    rank: u32,
+    pub(super) engines: Rc<Engines<E>>,
+    pub(super) rank: u32,
     revocations: Revocations,
     /// The engine is stopping: it does not join any more.
     pub is_leaving: Cell<bool>,
@@ -90,8 +84,9 @@ pub struct Links<E: Env> {
     /// It was elected, and has found that its release does not fit the system.
     misfit: RefCell<Option<Refusal>>,
     /// Where the engines are that have asked this one for a lease while it had no services, by rank.
-    seeking: RefCell<BTreeMap<u32, Vec<Address>>>,
+    pub(super) seeking: RefCell<BTreeMap<u32, Vec<Address>>>,
     pub(super) gathered: Gathered,
+    pub(super) blocks: BlockFollower,
 }
 
 /// An engine's own view of its lease.
@@ -118,7 +113,7 @@ impl<E: Env> Links<E> {
         let is_leaving = Cell::new(false);
         let (endpoint, revocations) = (endpoint.clone(), system.revocations.clone());
         let rank = config.rank;
-        let (feature_level, misfit, seeking, gathered) = Default::default();
+        let (feature_level, misfit, seeking, gathered, blocks) = Default::default();
         let links = Rc::new(Self {
             env,
             endpoint,
@@ -130,6 +125,7 @@ impl<E: Env> Links<E> {
             misfit,
             seeking,
             gathered,
+            blocks,
         });
         links.env.locals().insert(links.clone());
         links.endpoint.register(Rc::new(Incoming(links.clone())));
@@ -213,6 +209,12 @@ impl<E: Env> Links<E> {
         Reach::new(&self.env, self.rank, None).own().tell(Order::Live { life: join.life }).await?;
         let description = config.description.clone();
         let keeper = Keeper::start(self, &self.endpoint, config, desk, &join).await?;
+        let links = self.clone();
+        self.env.scheduler().spawn(
+            Class::Service,
+            "follow blocks",
+            async move { links.follow_blocks().await },
+        );
         let (decided, outcome) = (Rc::new(Notify::new()), Rc::new(RefCell::new(Ok(()))));
         let (links, told, result) = (self.clone(), decided.clone(), outcome.clone());
         self.env.scheduler().spawn(Class::Service, "join", async move {
@@ -342,7 +344,8 @@ impl<E: Env> Links<E> {
                 continue;
             }
             let pause = match joined.and_then(|grant| Ok((granted_level(&grant)?, grant))) {
-                Ok((feature_level, Grant { joined, lease_seconds, .. })) => {
+                Ok((feature_level, Grant { joined, lease_seconds, blocks, .. })) => {
+                    self.blocks.hear(blocks);
                     let Joined { epoch_us, held_us, revocations, has_to_stop } = joined;
                     if self.feature_level.replace(feature_level) != feature_level {
                         own.tell(Order::FeatureLevel(feature_level)).await?;
@@ -514,6 +517,7 @@ impl<E: Env> System<E> {
             let pool = PoolState::load(uuid, rdb, reach.clone(), now).await?;
             system.service.pools.add(pool);
         }
+        system.service.blocks.load()?;
         system.provisioner.upgrade_pools()?;
         Ok(system)
     }
@@ -560,132 +564,5 @@ impl<E: Env> System<E> {
             session.settled().await?;
         }
         Ok(Some(host.ahead()))
-    }
-}
-
-/// What other engines ask of this xstream.
-struct Incoming<E: Env>(Rc<Links<E>>);
-
-impl<E: Env> Service<E> for Incoming<E> {
-    fn module(&self) -> u8 {
-        module::ENGINE
-    }
-
-    fn name(&self) -> &'static str {
-        "engine"
-    }
-
-    fn procedures(&self) -> &'static [(u8, &'static str)] {
-        &[
-            (procedure::ORDER, "order"),
-            (procedure::QUESTION, "question"),
-            (procedure::JOIN, "join"),
-            (procedure::PEER, "peer"),
-            (procedure::ENROL, "enrol"),
-            (procedure::LEAVE, "leave"),
-            (procedure::TIME, "time"),
-            (procedure::WALL_CLOCK, "wall_clock"),
-            (procedure::SUCCEED, "succeed"),
-            (procedure::SEAT, "seat"),
-            (procedure::ENROL_AT, "enrol_at"),
-            (procedure::HOLDERS, "holders"),
-            (procedure::PAUSED_POOLS, "paused_pools"),
-            (procedure::WEAKNESSES, "weaknesses"),
-            (procedure::HOSTED_PEER, "hosted_peer"),
-            (procedure::RELAY, "relay"),
-        ]
-    }
-
-    fn call(&self, request: Request<'_>, responder: Responder<E>) {
-        if !responder.credentials().is_some_and(|who| who.is_engine) {
-            return responder.fail(Status::ACCESS_DENIED, "only engines of this system may ask this");
-        }
-        if !request.handle().is_nil() {
-            let book = self.0.engines.book();
-            responder.set_map_version(book.stamp());
-            if !book.is_of(request.handle()) && !self.0.env.has_defect(ANY_SYSTEM) {
-                return responder.fail(Status::NOT_LEADER, "this engine belongs to another system");
-            }
-        }
-        let is_for_target = matches!(request.procedure(), procedure::ORDER | procedure::PEER);
-        if is_for_target && request.target() != self.0.env.core().0 {
-            return responder.fail(Status::BAD_TARGET, "this xstream serves another target");
-        }
-        let (links, procedure) = (self.0.clone(), request.procedure());
-        let (flags, body) = (request.flags(), request.body.to_vec());
-        self.0.env.scheduler().spawn(Class::Service, "engine", async move {
-            let body = match long::body(&links.env, flags, body, &responder).await {
-                Ok(body) => body,
-                Err(status) => return responder.fail(status, ""),
-            };
-            let may_wait = matches!(procedure, procedure::ORDER | procedure::QUESTION);
-            let end = if may_wait { responder.deadline() } else { Time::NEVER };
-            let mut answer = pin!(links.answer(procedure, &body));
-            match timeout(links.env.clock(), end, answer.as_mut()).await {
-                Ok(Ok(body)) => responder.reply(&[&body]),
-                Ok(Err(refusal)) => responder.fail(refusal.status, &refusal.message),
-                // The place is free once the caller has given up. Work that has begun is finished.
-                Err(_) => {
-                    responder.fail(Status::TIMED_OUT, "");
-                    drop(answer.await);
-                }
-            }
-        });
-    }
-}
-
-impl<E: Env> Links<E> {
-    async fn answer(&self, procedure: u8, body: &[u8]) -> Result<Vec<u8>, Refusal> {
-        fn bytes<T: Serialize>(answer: T) -> Vec<u8> {
-            encode(&answer)
-        }
-        let leader = || {
-            let not_here = || Refusal::new(Status::NOT_LEADER, "another engine leads the services");
-            self.system().ok_or_else(not_here)
-        };
-        match procedure {
-            procedure::ORDER => {
-                let Told { number, life, order } = decode(body)?;
-                let host = Host::of(&self.env).await;
-                if life != host.life() {
-                    return Err(Refusal::new(Status::TRY_AGAIN, "the engine has started again since"));
-                }
-                Ok(bytes(host.orders().leader_order(number, order).await?))
-            }
-            procedure::QUESTION => Ok(bytes(leader()?.advise_engine(decode(body)?).await?)),
-            procedure::JOIN => {
-                let present: Present = decode(body)?;
-                if let (None, Some(first)) = (self.system(), present.join.targets.first()) {
-                    self.seeking.borrow_mut().insert(present.join.rank, first.clone());
-                }
-                Ok(bytes(leader()?.membership.join(&present).await?))
-            }
-            procedure::LEAVE => {
-                let (rank, life) = decode(body)?;
-                leader()?.membership.engine_left(rank, life);
-                Ok(bytes(()))
-            }
-            procedure::ENROL => Ok(bytes(leader()?.seats.enrol((decode(body)?, Vec::new())).await?)),
-            procedure::ENROL_AT => Ok(bytes(leader()?.seats.enrol(decode(body)?).await?)),
-            procedure::SEAT => Ok(bytes(leader()?.seats.answer_seat(decode(body)?).await?)),
-            procedure::WEAKNESSES => leader()?.weak_data.note(decode(body)?).map(bytes),
-            procedure::PAUSED_POOLS => leader()?.roster.paused_pools().map(bytes),
-            procedure::HOLDERS => Ok(bytes(leader()?.cells.cell_holders(&decode(body)?).await?)),
-            procedure::SUCCEED => Ok(bytes(leader()?.seats.succeed(&decode(body)?).await?)),
-            procedure::TIME => {
-                let epoch_us = Host::of(&self.env).await.time_us();
-                Ok(bytes(TimeTold { rank: self.rank, epoch_us }))
-            }
-            procedure::WALL_CLOCK => Ok(bytes((self.rank, self.env.clock().wall().0 / 1_000_000))),
-            procedure::PEER => {
-                Ok(bytes(Host::of(&self.env).await.orders().peer_order(None, decode(body)?).await?))
-            }
-            procedure::RELAY => Ok(bytes(self.engines.relay(&decode::<Vec<_>>(body)?).await)),
-            procedure::HOSTED_PEER => {
-                let (vpool, order) = decode(body)?;
-                Ok(bytes(Host::of(&self.env).await.orders().peer_order(Some(vpool), order).await?))
-            }
-            _ => Err(Status::NO_SUCH_PROCEDURE.into()),
-        }
     }
 }

@@ -3,6 +3,7 @@
 use daos_dsm::{
     access::Identity,
     rpc::{
+        clients::{ClientEvict, ClientUnblock, ClientsRequest, ContainersRequest, Selector},
         clocks::SetTime,
         contacts::SetReplicas,
         control::{
@@ -24,6 +25,7 @@ use daos_dsm::{
         redundancy::{PoolPropertiesRequest, Redundancy, RedundantPoolCreate},
         s3::S3Request,
         sizes::{CacheQuery, PoolResize, PoolSize},
+        top::{TopBy, TopRequest},
         users::{UserAdd, UserList, UserRevoke},
         vpools::VpoolQuery,
     },
@@ -65,6 +67,7 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
         scm_bytes: None,
         ranks: Vec::new(),
     };
+    let selector = Selector { uid: Some(uid), ..Selector::default() };
     match case {
         "pool_create" => encode(&creation),
         "pool_create_redundant" => {
@@ -83,6 +86,11 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
             encode(&ContainerSetOwner { pool, container: name("box"), identity, set })
         }
         "storage_query" | "top" => encode(&ManagementQuery { identity }),
+        "top_by" => encode(&TopRequest { identity, by: TopBy::Job, ranks: Vec::new() }),
+        "clients" => encode(&ClientsRequest { identity, selector, pool: None, from: Default::default() }),
+        "client_evict" => encode(&ClientEvict { identity, selector, seconds: 1, is_immediate: false }),
+        "client_unblock" => encode(&ClientUnblock { identity, selector }),
+        "containers" => encode(&ContainersRequest { identity, pool, after: None }),
         "cache_query" => encode(&CacheQuery { identity, from: None }),
         "members" => encode(&MembersRequest { identity, after: None }),
         "members_exclude" => encode(&MembersExclude { identity, ranks, is_out: true }),
@@ -91,9 +99,8 @@ fn request(case: &str, identity: Identity) -> Vec<u8> {
         }
         "members_rebuild" => encode(&MembersRebuild { identity, wish: Rebuild::Drain(ranks) }),
         "members_stop" => encode(&MembersStop { identity, ranks, force: false }),
-        "events" | "notices" | "findings" | "members_removed" | "machines" | "s3_users" | "node_list" => {
-            encode(&EventsRequest { identity, after: None })
-        }
+        "events" | "notices" | "findings" | "members_removed" | "machines" | "client_blocks" | "s3_users"
+        | "node_list" => encode(&EventsRequest { identity, after: None }),
         "all_properties" => encode(&PropertiesRequest { identity, change: None }),
         "node" | "reshape" => encode(&NodeCall { identity, rank, request: NodeRequest::Vitals }),
         "contacts" => Vec::new(),

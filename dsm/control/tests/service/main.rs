@@ -25,6 +25,7 @@ mod members;
 mod objects;
 mod once;
 mod open_rights;
+mod operators;
 mod ordering;
 mod pools;
 mod quota;

@@ -100,7 +100,9 @@ impl<E: Env> ContainerHandle<E> {
         if !self.may_resume() || pool.is_disconnected() {
             return Err(resumption.denial.get().cloned().unwrap_or(refusal));
         }
-        let terms = OpenTerms { mode: resumption.mode, resumes: resumption.evictions.get() };
+        let as_administrator = pool.caller().config().as_administrator;
+        let terms =
+            OpenTerms { mode: resumption.mode, resumes: resumption.evictions.get(), as_administrator };
         let why = match pool
             .with_open_handle(async |pool_handle| self.open_again(pool_handle, terms).await)
             .await

@@ -194,7 +194,7 @@ impl<E: Env> ObjectIo<E> {
             timeout: patience.attempt(),
         };
         let endpoint = self.container.caller().endpoint();
-        let _waiting = self.wait_for(at.ordinal);
+        let _waiting = self.wait_for(at.ordinal, procedure);
         let lent = match bulk.take_if(|_| procedure != procedure::UPDATE_IF_STAGED) {
             None => None,
             Some((buffer, access)) => match endpoint.expose(peer, buffer, access) {
@@ -241,7 +241,8 @@ impl<E: Env> ObjectIo<E> {
             Some(hold) => hold,
             None => {
                 let hold = self.connect(ordinal, target, deadline).await?;
-                self.shared.ways.connected(ordinal as usize, &hold);
+                let latency = self.container.caller().latency_at(&target.addresses);
+                self.shared.ways.connected(ordinal as usize, &hold, latency);
                 self.container.note_connection(ordinal, &target.addresses, &hold);
                 hold
             }

@@ -87,7 +87,7 @@ impl<E: Env> ObjectIo<E> {
             Ok(found) => found,
             Err(spent) => return Err(Declined { buffer: data, spent }),
         };
-        let (_waiting, ticket) = (self.wait_for(at.ordinal), self.env().rng().next_u64());
+        let (_waiting, ticket) = (self.wait_for(at.ordinal, procedure), self.env().rng().next_u64());
         let stage = move |env: &E| {
             let encode = move |data: &IoBuffer| encode_staged((at, epoch, flags), offset, data, ticket);
             let (env, attempt) = (env.clone(), Worker::of(env).attempt(job, data, encode));
@@ -132,7 +132,7 @@ impl<E: Env> ObjectIo<E> {
             Ok(found) => found,
             Err(spent) => return Err(Declined { buffer: room, spent }),
         };
-        let _waiting = self.wait_for(at.ordinal);
+        let _waiting = self.wait_for(at.ordinal, procedure::FETCH);
         let fetch = move |env: &E| {
             let (env, attempt) = (env.clone(), Worker::of(env).attempt(job, room, |_| body));
             async move {

@@ -21,6 +21,7 @@ use super::ObjectIo;
 use crate::{
     client::{
         caller::connections::{Connection, Hold},
+        traffic::SharedLatency,
         waits::Wait,
     },
     pool_map::{PoolMap, Target},
@@ -54,6 +55,10 @@ struct Way {
     waiting: u32,
     /// Calls that have ended.
     ended: u32,
+    /// That count when a report last failed here.
+    demoted_at: u32,
+    /// That of the connection's engine, if requests are timed.
+    latency: Option<SharedLatency>,
 }
 
 /// The ways to all targets, by ordinal.
@@ -68,17 +73,22 @@ pub(super) struct Ways {
 }
 
 /// A call that waits for its answer; it ends when this is dropped.
-pub(super) struct Waiting<'a> {
-    ways: &'a Ways,
+pub(super) struct Waiting<'a, E: Env> {
+    io: &'a ObjectIo<E>,
     ordinal: usize,
+    /// `None`: it is not timed.
+    begun: Option<Time>,
 }
 
-impl Drop for Waiting<'_> {
+impl<E: Env> Drop for Waiting<'_, E> {
     #[inline]
     fn drop(&mut self) {
-        self.ways.change(self.ordinal, |way| {
+        self.io.shared.ways.change(self.ordinal, |way| {
             way.waiting -= 1;
             way.ended = way.ended.wrapping_add(1);
+            if let (Some(begun), Some(latency)) = (self.begun, &way.latency) {
+                latency.borrow_mut().add(begun, self.io.env().clock().now());
+            }
         });
     }
 }
@@ -91,8 +101,24 @@ impl Ways {
     }
 
     /// Notes the connection to a target of the pool map.
-    pub fn connected(&self, ordinal: usize, hold: &Hold) {
-        self.change(ordinal, |way| way.connection = Some(hold.connection()));
+    pub fn connected(&self, ordinal: usize, hold: &Hold, latency: Option<SharedLatency>) {
+        self.change(ordinal, |way| (way.connection, way.latency) = (Some(hold.connection()), latency));
+    }
+
+    /// The target that has ended the most calls. One with a connection comes first.
+    pub fn busiest(&self) -> Option<u32> {
+        let all = self.all.borrow();
+        let rank = |way: &Way| {
+            let calls = way.ended.wrapping_sub(way.demoted_at);
+            (calls > 0 && way.connection.as_ref().is_some_and(|connection| !connection.is_closed()), calls)
+        };
+        let used = (0..).zip(all.iter()).filter(|(_, way)| way.ended > 0);
+        used.max_by_key(|(_, way)| rank(way)).map(|(ordinal, _)| ordinal)
+    }
+
+    /// Has only the later calls of a target count for [`busiest`](Self::busiest).
+    pub fn demote(&self, ordinal: usize) {
+        self.change(ordinal, |way| way.demoted_at = way.ended);
     }
 
     /// Forgets the connection to a target. Returns its peer, unless it is closed.
@@ -187,17 +213,21 @@ impl<E: Env> ObjectIo<E> {
         }
     }
 
-    /// To be called before a request is sent to a target.
-    pub(super) fn wait_for(&self, ordinal: u32) -> Waiting<'_> {
+    /// To be called before a request is sent to a target. A request to a gate waits for other clients, so it is not timed.
+    pub(super) fn wait_for(&self, ordinal: u32, procedure: u8) -> Waiting<'_, E> {
         let (ways, ordinal) = (&self.shared.ways, ordinal as usize);
-        ways.change(ordinal, |way| way.waiting += 1);
+        let is_timed = ways.change(ordinal, |way| {
+            way.waiting += 1;
+            way.latency.is_some() && procedure != super::procedure::GATE
+        });
+        self.container.caller().traffic().count();
         if !ways.is_watched.replace(true) {
             let io = self.clone();
             self.env().scheduler().spawn(Class::Service, "watch silent targets", async move {
                 io.watch().await;
             });
         }
-        Waiting { ways, ordinal }
+        Waiting { io: self, ordinal, begun: is_timed.then(|| self.env().clock().now()) }
     }
 
     /// Ends calls to targets that say nothing and are served elsewhere by now. Returns once nobody waits.

@@ -9,6 +9,7 @@ use crate::{
     pool_map::TargetId,
     rpc::{
         allowances::Cost,
+        clients::{ClientName, Selector},
         credits::Draw,
         cuts::{Cut, CutCause},
         hosting::{PrimaryReport, VpoolName},
@@ -147,6 +148,8 @@ pub enum Question {
     },
     /// Store on which machine this engine runs.
     Machine(Description),
+    /// Which blocks do targets enforce, after so many? The answer is [`Advice::Blocks`].
+    Blocks(u32),
 }
 
 /// A question that a vpool asks again and again, about each container that has changed.
@@ -216,4 +219,15 @@ pub enum Advice {
     /// For the first questions of a batch, at least one: the advice, or the status and text of a refusal. The others did not fit
     /// into the message.
     Batch(Vec<Result<Advice, (i32, String)>>),
+    /// [`Advice::Handle`], with the handle's client.
+    HandleOf(HandleInfo, Box<ClientName>),
+    /// A page of the blocks.
+    Blocks {
+        /// What [grants](crate::rpc::engine::Grant::blocks) say of this list.
+        version: Option<u64>,
+        /// Their clients.
+        selectors: Vec<Selector>,
+        /// Whether there are more.
+        more: bool,
+    },
 }

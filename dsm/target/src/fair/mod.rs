@@ -32,10 +32,7 @@ use super::{
     object::{ObjectService, Waiting},
 };
 
-mod meters;
 mod scheduler;
-
-pub(super) use meters::{Meter, Meters};
 
 /// Requests are served in the order of their arrival.
 const FIRST_COME: Defect = Defect::Named("first-come");
@@ -153,7 +150,9 @@ impl<E: Env> ObjectService<E> {
     /// Serves a request that has just arrived, when it is its tenant's turn.
     #[inline]
     pub(super) fn admit(&self, handle: &Rc<Handle<E>>, procedure: u8, body: &[u8], responder: Responder<E>) {
-        handle.meter.count_call();
+        if let Err(refusal) = self.count(handle, procedure, body) {
+            return responder.fail(refusal.status, &refusal.message);
+        }
         match handle.tenant.passes_alone(responder.arrived()) || self.env.has_defect(FIRST_COME) {
             true => self.serve(handle, procedure, body, responder),
             false => self.admit_in_company(handle, procedure, body, responder),
@@ -198,15 +197,18 @@ impl<E: Env> ObjectService<E> {
             return Err(Refusal::new(Status::WRONG_RANK, "the vpool is no longer served here"));
         }
         self.target.lease.check()?;
+        handle.meter.check_unblocked()?;
         handle.check_open().map_err(|(status, text)| Refusal::new(status, text))
     }
 }
 
 fn lane_of(procedure: u8) -> Lane {
     match procedure {
-        procedures::GATE | procedures::BEGIN_USE | procedures::END_USE | procedures::AWAIT_SEALED => {
-            Lane::Urgent
-        }
+        procedures::GATE
+        | procedures::BEGIN_USE
+        | procedures::END_USE
+        | procedures::AWAIT_SEALED
+        | procedures::REPORT => Lane::Urgent,
         _ => Lane::Ordinary,
     }
 }

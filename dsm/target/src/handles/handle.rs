@@ -14,7 +14,8 @@ use uuid::Uuid;
 
 use crate::{
     STOPPING, UseTable,
-    fair::{Meter, Tenant},
+    fair::Tenant,
+    load::Meter,
     object::{Staging, settling::Settling},
     shared::Traffic,
     space::{allowance::Allowance, margin::SpaceMargin},
@@ -36,7 +37,7 @@ pub struct Handle<E: Env> {
     pub capabilities: Capabilities,
     /// Where its target counts bytes.
     traffic: Traffic,
-    /// Counts the work of its user in its container.
+    /// Counts its work on this xstream.
     pub(crate) meter: Rc<Meter>,
     /// Whose fair share its requests use.
     pub(crate) tenant: Rc<Tenant<E>>,

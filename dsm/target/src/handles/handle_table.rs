@@ -4,6 +4,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use daos_dsm::rpc::{
     allowances::QuotaKind,
+    clients::ClientName,
     target::{Answer, CloseNumber, HandleInfo},
 };
 use daos_dsm_base::{
@@ -125,6 +126,15 @@ impl<E: Env> HandleTable<E> {
 }
 
 impl<E: Env> Target<E> {
+    /// [`install`](Self::install) for a handle whose client the service may have named.
+    pub(crate) fn install_of(
+        &self,
+        info: &HandleInfo,
+        client: Option<ClientName>,
+    ) -> Result<Rc<Handle<E>>, Refusal> {
+        self.install(info).inspect(|handle| self.shared.meters.name(&handle.meter, client))
+    }
+
     /// Keeps a handle that the service tells of, or changes what is known of it. The container's store is made if this is
     /// the first that the target hears of the container.
     pub(crate) fn install(&self, info: &HandleInfo) -> Result<Rc<Handle<E>>, Refusal> {
@@ -168,7 +178,8 @@ impl<E: Env> Target<E> {
         let (settling, map_version) = shared.unwrap_or_default();
         let quota = if self.env.planted(Bug::ForgottenLimit) { QuotaKind::None } else { info.quota };
         let allowance = self.allowances.of((info.pool, info.container), quota);
-        let meter = self.shared.meters.of(info, self.env.clock().now());
+        let meter =
+            self.shared.meters.of(info.handle, info.uid, (info.pool, info.container), self.env.clock().now());
         let handle = Rc::new(Handle::new(
             info,
             container,

@@ -1,14 +1,17 @@
 //! The seam to an engine's drives and network, which only the program around the services knows.
 
-use std::{cell::RefCell, collections::VecDeque, rc::Rc};
+use std::{cell::RefCell, collections::VecDeque, rc::Rc, time::Duration};
 
 use daos_dsm::rpc::{
     control::page,
+    gather::Gathered,
     node::{DriveEntry, LinkFigures, NodeReply, NodeRequest, Reshape, Vitals},
 };
 use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
-use daos_xstream::{Address, Env, Media, rpc::Status, sync::Semaphore};
+use daos_xstream::{Address, Class, Clock, Env, Media, Spawn, rpc::Status, sync::Semaphore};
 use uuid::Uuid;
+
+use crate::health::speeds::Speeds;
 
 /// A page of drives fits into a message of every fabric.
 const PAGE_BYTES: usize = 3000;
@@ -33,10 +36,21 @@ pub trait Hardware {
 
     /// Moves data to engine `rank` at `address` and back, and compares it. Ends within a few seconds.
     fn test_link(&self, rank: u32, address: Address) -> Work<Result<LinkFigures, Refusal>>;
+
+    /// See [`probe`](daos_dsm_base::link_test::probe).
+    fn probe_link(&self, rank: u32, address: Address) -> Work<Option<Duration>>;
+
+    /// The drives whose speeds are compared. A folder has the counts of the device below it.
+    fn timed_drives(&self) -> Work<Result<Vec<DriveEntry>, Refusal>>;
+
+    /// Bytes of objects that all targets of the engine have read and written since its start.
+    fn bytes_served(&self) -> u64;
 }
 
 struct Offered {
     hardware: Box<dyn Hardware>,
+    speeds: Speeds,
+    measuring: Rc<Semaphore>,
     adding: Rc<Semaphore>,
     /// The drives that the last requests have added, by their numbers.
     additions: RefCell<VecDeque<(u64, Vec<Uuid>)>>,
@@ -46,6 +60,8 @@ struct Offered {
 pub fn offer_hardware<E: Env>(env: &E, hardware: Box<dyn Hardware>) {
     env.locals().insert(Rc::new(Offered {
         hardware,
+        speeds: Speeds::default(),
+        measuring: Semaphore::new(1),
         adding: Semaphore::new(1),
         additions: RefCell::default(),
     }));
@@ -55,6 +71,26 @@ pub fn offer_hardware<E: Env>(env: &E, hardware: Box<dyn Hardware>) {
 pub(crate) async fn folder<E: Env>(env: &E) -> Option<DriveEntry> {
     let offered = env.locals().get::<Offered>().filter(|_| env.media().capacity().is_none())?;
     offered.hardware.drives().await.ok()?.into_iter().find(|entry| entry.class == DriveEntry::FOLDER)
+}
+
+/// What engine `rank` has measured of its link and its drives. The next measurement begins, with this peer.
+pub(crate) fn speeds<E: Env>(env: &E, rank: u32, peer: Option<(u32, Address)>) -> Gathered {
+    let Some(offered) = env.locals().get::<Offered>() else { return Gathered::default() };
+    let speeds = offered.speeds.spreads(rank, env.clock().now());
+    if let Some(alone) = offered.measuring.try_acquire() {
+        let own = env.clone();
+        env.scheduler().spawn(Class::Service, "time link and drives", async move {
+            let (Offered { hardware, speeds, .. }, _alone) = (&*offered, alone);
+            if let Some((rank, address)) = peer
+                && let Some(took) = hardware.probe_link(rank, address).await
+            {
+                speeds.note_probe(own.clock().now(), took);
+            }
+            let drives = hardware.timed_drives().await.unwrap_or_default();
+            speeds.note_totals(own.clock().now(), hardware.bytes_served(), drives);
+        });
+    }
+    Gathered { speeds, ..Gathered::default() }
 }
 
 /// Carries out a request. `peer` is the other end of a link test.

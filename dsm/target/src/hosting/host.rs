@@ -9,7 +9,9 @@ use std::{
 use daos_dsm::{
     pool_map::TargetId,
     rpc::{
+        clients::ClientName,
         engine::OrderNumber,
+        gather::{Gathered, Inquiry},
         hosting,
         sizes::TargetCache,
         target::{Answer, Order},
@@ -17,7 +19,7 @@ use daos_dsm::{
 };
 use daos_dsm_base::{engines::Engines, refusal::Refusal, timeout_canaries::UNCOUNTED_DRIFT};
 use daos_vos::{DiskAlarm, MediaKind};
-use daos_xstream::{Bug, Clock, CoreId, Env, Media, Time, rpc::Status};
+use daos_xstream::{Address, Bug, Clock, CoreId, Env, Media, Time, rpc::Status};
 use uuid::Uuid;
 
 use super::{Hosting, inventory::COMPLETE};
@@ -194,7 +196,10 @@ impl<E: Env> Host<E> {
                 cache.damaged_pages = usage.damaged_pages;
                 return Ok(Answer::Cache(cache));
             }
-            Order::Top => return Ok(Answer::Top(self.shared.meters.busiest(self.env.clock().now()))),
+            Order::Inquire(inquiry, peer) => {
+                return Ok(Answer::Gathered(Box::new(Box::pin(self.inquire(inquiry, peer)).await)));
+            }
+            Order::Blocks(selectors) => Box::pin(self.shared.meters.block(&self.env, selectors)).await,
             Order::Node { request, peer } => {
                 return Box::pin(hardware::answer(&self.env, request, peer)).await.map(Answer::Node);
             }
@@ -247,6 +252,27 @@ impl<E: Env> Host<E> {
             order => return self.target.obey(order).await,
         }
         Ok(Answer::Done)
+    }
+
+    async fn inquire(&self, inquiry: Inquiry, peer: Option<(u32, Address)>) -> Gathered {
+        match inquiry {
+            Inquiry::Load { by, administrators } => {
+                self.shared.meters.busiest(&self.env, by, administrators.as_deref()).await
+            }
+            Inquiry::Speeds => hardware::speeds(&self.env, self.target.id.rank, peer),
+        }
+    }
+
+    /// Whether an administrator has asked for the load in the last seconds.
+    pub fn is_watched(&self) -> bool {
+        self.shared.meters.is_watched(self.env.clock().now())
+    }
+
+    /// Counts a request to the services for the client of a handle. `place` is its pool, and its container or nil.
+    pub fn count_service_call(&self, handle: Uuid, place: (Uuid, Uuid), client: ClientName) {
+        let meter = self.shared.meters.of(handle, Some(client.uid), place, self.env.clock().now());
+        self.shared.meters.name(&meter, Some(client));
+        meter.count_call();
     }
 
     /// Begins a new life: the services may have closed handles without a word to this target. It asks for each of them again.

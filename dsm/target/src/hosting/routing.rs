@@ -77,6 +77,7 @@ impl<E: Env> Service<E> for Router<E> {
             (object_procedure::AWAIT_SEALED, "await_sealed"),
             (object_procedure::OPEN, "open"),
             (object_procedure::UPDATE_IF_STAGED, "update_if_staged"),
+            (object_procedure::REPORT, "report"),
         ]
     }
 
@@ -190,7 +191,7 @@ impl<E: Env> Router<E> {
     async fn learn(&self, id: TargetId, handle: Uuid) -> Result<(Rc<Target<E>>, Rc<Handle<E>>), Refusal> {
         let (own, mut serving) = (&self.own.target, self.host.hosting.guests());
         serving.retain(|guest| guest.id == id && guest.takes_requests());
-        let info = self.host.shared.handle_asked(handle, id).await?;
+        let (info, client) = self.host.shared.handle_asked(handle, id).await?;
         let is_of_pool =
             |target: &Rc<Target<E>>| target.guest.iter().any(|guest| guest.vpool.pool == info.pool);
         let target = match info.has_table {
@@ -198,6 +199,6 @@ impl<E: Env> Router<E> {
             false => (id == own.id).then(|| own.clone()),
         };
         let target = target.ok_or_else(|| self.elsewhere(id))?;
-        target.install(&info).map(|known| (target.clone(), known))
+        target.install_of(&info, client).map(|known| (target.clone(), known))
     }
 }

@@ -177,6 +177,7 @@ impl<E: Env> ObjectService<E> {
             object_procedure::TRANSACT => return self.transact(handle, body, responder),
             object_procedure::OPEN => return self.open(handle, body, responder),
             object_procedure::GATE => return self.call_gate(handle, body, responder),
+            object_procedure::REPORT => return self.take_report(handle, body, responder),
             object_procedure::BEGIN_USE | object_procedure::END_USE => {
                 return self.change_use(handle, procedure, body, responder);
             }
@@ -284,9 +285,9 @@ impl<E: Env> ObjectService<E> {
 
     /// A handle that a request names and this target does not know: asked for, and kept. Refused once nobody waits for it.
     async fn handle_wanted(&self, handle: Uuid, responder: &Responder<E>) -> Result<Rc<Handle<E>>, Refusal> {
-        let info = self.target.shared.handle_asked(handle, self.target.id).await?;
+        let (info, client) = self.target.shared.handle_asked(handle, self.target.id).await?;
         check_awaited(&self.env, responder)?;
-        self.target.install(&info)
+        self.target.install_of(&info, client)
     }
 }
 

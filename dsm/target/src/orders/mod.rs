@@ -126,6 +126,7 @@ impl<E: Env> Target<E> {
             Order::ContainerDestroy { pool, container } => self.container_destroy(pool, container).await?,
 
             Order::HandleInstall(info) => drop(self.install(&info)?),
+            Order::HandleInstallOf(info, client) => drop(self.install_of(&info, Some(*client))?),
             Order::InUse { handle } => return Ok(Answer::InUse(self.handles.is_in_use(handle))),
             Order::Revoked { handles } => return Ok(Answer::Revoked(self.handles.revoked_among(handles))),
             Order::HandleRevoke { handle } => self.revoke(handle, None),
@@ -156,6 +157,8 @@ impl<E: Env> Target<E> {
             | Order::PoolRemove { .. }
             | Order::Disk
             | Order::Top
+            | Order::Inquire(..)
+            | Order::Blocks(_)
             | Order::Live { .. }
             | Order::FeatureLevel(_)
             | Order::Serve

@@ -4,6 +4,7 @@ use daos_dsm::{
     access::Identity,
     rpc::{
         cells::{HoldersAsked, Weaknesses},
+        clients::{ClientDescription, ClientEvict, ClientUnblock, ClientsRequest, ContainersRequest},
         clocks::SetTime,
         contacts::{SeatRequest, SetReplicas},
         container,
@@ -29,6 +30,7 @@ use daos_dsm::{
         sizes::{CacheQuery, PoolResize},
         space::SpaceRequest,
         target::Order,
+        top::{Report, TopRequest},
         users::{UserAdd, UserList, UserRevoke},
         vpools::VpoolQuery,
     },
@@ -97,6 +99,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         management::POOL_LIST => any::<PoolListRequest>,
         management::POOL_TIERS => any::<PoolLookup>,
         management::BUDGET_QUERY => any::<BudgetQuery>,
+        management::CLIENTS => any::<ClientsRequest>,
         management::CONTACTS => any::<()>,
         management::CHECK_FEATURE_LEVEL => any::<u32>,
     }
@@ -116,6 +119,11 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         management::STORAGE_QUERY => any::<ManagementQuery>,
         management::CACHE_QUERY => any::<CacheQuery>,
         management::TOP => any::<ManagementQuery>,
+        management::TOP_BY => any::<TopRequest>,
+        management::CLIENT_EVICT => any::<ClientEvict>,
+        management::CLIENT_BLOCKS => any::<EventsRequest>,
+        management::CLIENT_UNBLOCK => any::<ClientUnblock>,
+        management::CONTAINERS => any::<ContainersRequest>,
         management::MEMBERS => any::<MembersRequest>,
         management::MEMBERS_EXCLUDE => any::<MembersExclude>,
         management::MEMBERS_REPLACE => any::<MembersReplace>,
@@ -149,9 +157,11 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
     }
     POOL, NewHandle, OK {
         pool::CONNECT => any::<PoolConnect>,
+        pool::CONNECT_DESCRIBED => any::<(PoolConnect, ClientDescription)>,
     }
     POOL, Pool, OK {
         pool::DISCONNECT => any::<()>,
+        pool::DESCRIBE => any::<ClientDescription>,
         pool::QUERY => any::<PoolQuery>,
         pool::QUERY_SPACE => any::<PoolQuery>,
         pool::SPACE => any::<SpaceRequest>,
@@ -182,6 +192,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         container::CLOSE => any::<()>,
         container::CLOSE_OTHERS => any::<()>,
         container::HANDLES_CLOSED => any::<HandlesClosed>,
+        container::HOLDERS => any::<Vec<Uuid>>,
         container::QUERY => any::<ContainerQuery>,
         container::INFO => any::<()>,
         container::ORIGIN => any::<()>,
@@ -234,6 +245,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         object::DIFFERENCES => any::<DifferencesRequest>,
         object::LIST_PIECE => objects::piece,
         object::LIST_PIECE_BULK => objects::piece_by_bulk,
+        object::REPORT => any::<Report>,
         object::LONG_READ => objects::long_read,
     }
     OBJECT, Timed, OK {
@@ -248,6 +260,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
     ENGINE, Nothing, ACCESS_DENIED {
         engine::procedure::ORDER => any::<Told>,
         engine::procedure::RELAY => any::<Vec<Relayed>>,
+        engine::procedure::GATHER => any::<daos_dsm::rpc::gather::Gather>,
         engine::procedure::QUESTION => any::<Asked>,
         engine::procedure::PEER => any::<Order>,
         engine::procedure::HOSTED_PEER => any::<(VpoolName, Order)>,

@@ -39,6 +39,8 @@ fn the_messages_of_the_leader_do_not_grow_with_the_system() {
         let narrow = [costs.open, costs.first_use, costs.close];
         assert!(narrow.iter().all(|cost| cost.messages <= 30), "{costs:?}");
         assert!(costs.wide_close.messages >= 300, "{costs:?}");
+        // A request and a reply for each relay, and for the client.
+        assert!(costs.top.messages >= 290 && costs.top.leader_messages <= 2 * 64, "{costs:?}");
         // With the number of their rounds.
         let relayed =
             [(costs.wide_close, 1), (costs.loss, 1), (costs.snapshot, 3), (costs.quota, 3), (costs.space, 1)];

@@ -145,18 +145,9 @@ impl Subject {
 
 /// The reports of the mounts of this machine that the caller may read.
 fn reports_of_mounts() -> Result<Vec<Report>, Failure> {
-    let mounts = String::from_utf8_lossy(&std::fs::read("/proc/self/mounts")?).into_owned();
-    let places = mounts.lines().filter_map(|line| match Vec::from_iter(line.split(' '))[..] {
-        [_, place, "fuse.dfuse", ..] => Some(place),
-        _ => None,
-    });
-    let unescaped = |place: &str| {
-        let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-        escapes.iter().fold(place.to_owned(), |place, (code, character)| place.replace(code, character))
-    };
     let mut reports = Vec::new();
-    for place in places.map(unescaped) {
-        match report_of_mount(place.as_ref()) {
+    for mount in daos_program::mounts::mounts()? {
+        match report_of_mount(&mount.place) {
             Ok(report) => reports.push(report),
             Err(failure) if failure.status == Errno::ACCESS.raw_os_error() => {}
             Err(failure) => warn(&format!("daos: {}", failure.message)),

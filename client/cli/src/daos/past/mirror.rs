@@ -5,7 +5,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 use daos::{Client, FabricChoice, OpenOptions, System, history::MirrorOptions};
 use daos_program::{
     output::{Answer, Failure},
-    system::{Connected, SystemArguments},
+    system::{Connected, Role, SystemArguments},
 };
 use daos_xstream::{Either, Env, Spawn, race, rpc::Status};
 
@@ -32,7 +32,12 @@ pub fn run(system: &SystemArguments, arguments: &Mirror) -> Result<Answer, Failu
 }
 
 fn round(system: &SystemArguments, arguments: &Mirror) -> Result<Answer, Failure> {
-    let other = arguments.to.system.as_deref().map(System::read).transpose()?;
+    let other = match &arguments.to.system {
+        Some(path) => Some(System::read(path)?),
+        // The client of the source writes nothing then.
+        None if system.role == Role::Backup => Some(system.find()?),
+        None => None,
+    };
     let here = system.connect()?;
     match other.map(|other| Client::connect_to(&other, FabricChoice::Nearest).map(Connected)) {
         Some(Ok(there)) => {

@@ -119,14 +119,18 @@ pub enum NetworkCommand {
     ///
     /// The server file takes an address as fabric_iface, and a provider as provider. All engines of a system need the same provider.
     Scan,
-    /// Move messages and bulk data between each pair of engines, and compare the bytes.
+    /// Move messages and bulk data between each engine and three others, and compare the bytes.
     ///
     /// It shows the median round trip of 64 bytes, and the rates of remote reads and writes of 1 MiB, one at a time. A single engine is tested
-    /// between two of its targets. The engines serve meanwhile. The exit code is 1 if a link fails or an engine is away.
+    /// between two of its targets. The engines serve meanwhile. The exit code is 1 if a link fails, or an engine is away.
+    /// So it is if a link has less than a quarter of the rate of the faster ones.
     #[command(after_help = "Examples:\n  dmg network test\n  dmg network test --ranks 0,7")]
     Test {
-        /// Only between these engines, such as 0-3,7. Each pair takes about half a second.
+        /// Only between these engines, such as 0-3,7.
         #[arg(long, short, value_name = "RANK,...")]
         ranks: Vec<RankList>,
+        /// Between each pair of engines. That takes about a second for each engine, and for each 64 of them.
+        #[arg(long)]
+        all_pairs: bool,
     },
 }

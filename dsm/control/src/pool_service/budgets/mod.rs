@@ -52,9 +52,10 @@ pub const HANDLE_BYTES: u64 = 256;
 /// A user whose handles count less than this opens one of her first.
 const FIRST_HANDLES_BYTES: u64 = 8 * HANDLE_BYTES;
 
-/// What a pool handle counts, with the groups of its user.
+/// What a pool handle counts, with the groups of its user and the description of its client.
 pub fn weight_of_connection(record: &PoolHandleRecord) -> u64 {
-    HANDLE_BYTES + record.user().groups.map_or(0, |groups| 4 * groups.ids().len() as u64)
+    let described = record.client.as_ref().map_or(0, |client| crate::records::encode(client).len() as u64);
+    HANDLE_BYTES + described + record.user().groups.map_or(0, |groups| 4 * groups.ids().len() as u64)
 }
 
 /// What a user holds in a store, and may.

@@ -129,9 +129,11 @@ impl<E: Env> PoolState<E> {
         if tables.destroying.contains_key(&container) {
             return Ok(());
         }
-        let open = state.handles.values().filter(|open| !open.flags.is_left()).count();
-        if open > 0 && !force {
-            let message = format!("the container is open {open} times; --force destroys it anyway");
+        let open = Vec::from_iter(state.handles.values().filter(|open| !open.flags.is_left()));
+        if !open.is_empty() && !force {
+            let (count, clients) = (open.len(), tables.clients_named(open));
+            let message =
+                format!("the container is open {count} times; --force destroys it anyway. {clients}");
             return Err(Refusal::new(Status::IN_USE, message));
         }
         let key = records::key(Kind::Destroying, &[container.as_bytes()]);

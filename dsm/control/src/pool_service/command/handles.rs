@@ -2,7 +2,7 @@
 
 use daos_dsm::{
     access::{Capabilities, Resource, Rights},
-    rpc::control::ContainerKind,
+    rpc::{clients::ClientDescription, control::ContainerKind},
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_rdb::Table;
@@ -14,6 +14,7 @@ use super::Open;
 use crate::{
     pool_service::{
         Limits,
+        budgets::weight_of_connection,
         limits::one_more,
         state::{OpenHandle, PoolState, Removal, Tables, access_denied, open_denied},
     },
@@ -41,6 +42,23 @@ impl<E: Env> PoolState<E> {
         let key = records::key(Kind::PoolHandle, &[handle.as_bytes()]);
         self.store(|batch| batch.put(Table::Main, key, records::encode(record)))?;
         tables.add_pool_handle(handle, record.clone());
+        Ok(())
+    }
+
+    pub(super) fn describe(
+        &self,
+        tables: &mut Tables,
+        handle: Uuid,
+        client: &ClientDescription,
+    ) -> Result<(), Refusal> {
+        let mut record = tables.pool_handle(handle, Capabilities::NONE)?.clone();
+        let (uid, before) = (record.identity.uid, weight_of_connection(&record));
+        record.client = Some(client.clone());
+        let key = records::key(Kind::PoolHandle, &[handle.as_bytes()]);
+        self.store(|batch| batch.put(Table::Main, key, records::encode(&record)))?;
+        tables.handle_bytes.add(uid, weight_of_connection(&record));
+        tables.handle_bytes.subtract(uid, before);
+        tables.handles.insert(handle, record);
         Ok(())
     }
 

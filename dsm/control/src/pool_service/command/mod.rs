@@ -26,6 +26,7 @@ use daos_dsm::{
     access::{Acl, Capabilities},
     pool_map::PoolMap,
     rpc::{
+        clients::ClientDescription,
         control::PropertiesSet,
         history::CopyState,
         quotas::{QuotaLimit, QuotaSubject},
@@ -95,6 +96,8 @@ pub enum Command {
     MigrateList,
     /// A pool handle is open.
     Connect { handle: Uuid, record: PoolHandleRecord },
+    /// The client of a pool handle has this description.
+    Describe { handle: Uuid, client: ClientDescription },
     /// A pool handle is closed.
     Disconnect { handle: Uuid },
     /// There is a container.
@@ -188,6 +191,7 @@ impl<E: Env> PoolState<E> {
             Command::ContainerAcl { asking, ref acl } => self.set_container_acl(tables, asking, acl)?,
             Command::MigrateList => self.migrate_list(tables)?,
             Command::Connect { handle, ref record } => self.connect(tables, handle, record, limits)?,
+            Command::Describe { handle, ref client } => self.describe(tables, handle, client)?,
             Command::Disconnect { handle } => removal = Some(self.disconnect(tables, handle)?),
             Command::Create { container, ref record, settings } => {
                 self.create(tables, container, (record, settings), limits)?

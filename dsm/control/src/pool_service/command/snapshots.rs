@@ -42,6 +42,14 @@ impl<E: Env> PoolState<E> {
                     let message = format!("there is a snapshot{known} of epoch {epoch} already");
                     Err(Refusal::new(Status::EXISTS, message))
                 }
+                // A user relies on it now, so the end of a backup must not destroy it.
+                _ if found.is_administrators && !record.is_administrators => {
+                    let shared = SnapshotRecord { is_administrators: false, ..found.clone() };
+                    let key = records::snapshot_key(container, epoch);
+                    self.store(|batch| batch.put(Table::Main, key, records::encode(&shared)))?;
+                    state.snapshots.insert(epoch, shared);
+                    Ok(())
+                }
                 _ => Ok(()),
             };
         }

@@ -100,6 +100,7 @@ impl Tables {
                 format!("others have the container open for writing ({count}); stop them, or use --force")
             }
         };
+        let message = format!("{message}. {}", self.clients_named(others.iter().map(|(_, open)| *open)));
         Err(Refusal::new(
             if others.iter().all(is_ending) { Status::TRY_AGAIN } else { Status::IN_USE },
             message,

@@ -31,7 +31,10 @@ fn stored<E: Env, T: Default + DeserializeOwned>(pool: &PoolState<E>, key: &[u8]
 impl<E: Env> Epochs<E> {
     pub async fn snapshot_identity(&self, ask: &Ask<E>) -> Result<SnapshotIdentity, Refusal> {
         let IdentityRequest { epoch, remembers } = ask.body()?;
-        let needed = if remembers { Capabilities::WRITE } else { Capabilities::READ };
+        if remembers {
+            self.handles.open_for_snapshots(ask)?;
+        }
+        let needed = if remembers { Capabilities::NONE } else { Capabilities::READ };
         let (pool, container) = self.pools.open_container(ask, needed)?;
         let mut remembered: Vec<(Epoch, u64)> =
             stored(&pool, &records::key(Kind::Identities, &[container.as_bytes()]))?;

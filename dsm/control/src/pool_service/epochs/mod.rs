@@ -78,6 +78,8 @@ impl<E: Env> Epochs<E> {
     pub async fn serve(&self, ask: &Ask<E>, procedure: u8) -> Result<(Rc<PoolState<E>>, Uuid), Refusal> {
         let needed = match procedure {
             container::EPOCH_QUERY | container::EPOCH_SLIP | container::EPOCH_WAIT => Capabilities::READ,
+            // It checks the handle itself.
+            container::SNAPSHOT_DESTROY => Capabilities::NONE,
             _ => Capabilities::WRITE,
         };
         let (pool, container) = self.pools.open_container(ask, needed)?;

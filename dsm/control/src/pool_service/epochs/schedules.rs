@@ -113,7 +113,7 @@ impl<E: Env> Epochs<E> {
         };
         if is_due {
             let request = self.env.rng().next_u64();
-            let record = SnapshotRecord { name, request, scheduled: Some(now) };
+            let record = SnapshotRecord { name, request, scheduled: Some(now), is_administrators: false };
             self.snapshot(pool, container, EPOCH_NOW, record, None).await?;
         }
         let too_many: Vec<Epoch> = {

@@ -46,7 +46,7 @@ impl<E: Env> Epochs<E> {
     /// Takes a snapshot, of now or of an epoch that can still be read. Returns its epoch.
     pub async fn snapshot_create(&self, ask: &Ask<E>) -> Result<Epoch, Refusal> {
         let SnapshotCreate { epoch, name, request } = ask.body()?;
-        let (pool, container) = self.pools.open_container(ask, Capabilities::WRITE)?;
+        let (pool, container, is_administrators) = self.handles.open_for_snapshots(ask)?;
         pool.tables.borrow().unless_copy(ask.handle)?;
         let known = {
             let mut tables = pool.tables.borrow_mut();
@@ -62,11 +62,11 @@ impl<E: Env> Epochs<E> {
             pool.rdb.settled().await?;
             return Ok(epoch);
         }
-        let record = SnapshotRecord { name, request, scheduled: None };
+        let record = SnapshotRecord { name, request, scheduled: None, is_administrators };
         let taken = self.snapshot(&pool, container, epoch, record, Some(ask)).await;
         if taken.is_err() {
             // A handle that was evicted meanwhile kept the epoch no more. Its user has to hear of that cause (seed 71959).
-            self.pools.open_container(ask, Capabilities::WRITE)?;
+            self.handles.open_for_snapshots(ask)?;
         }
         // An earlier attempt that was still running may have been faster.
         taken.map(|epoch| logged().unwrap_or(epoch))
@@ -233,7 +233,15 @@ impl<E: Env> Epochs<E> {
         pool: &PoolState<E>,
         container: Uuid,
     ) -> Result<(), Refusal> {
-        let EpochRequest { epoch } = ask.body()?;
+        let (EpochRequest { epoch }, (.., is_administrators)) =
+            (ask.body()?, self.handles.open_for_snapshots(ask)?);
+        let is_users = |record: &SnapshotRecord| !record.is_administrators;
+        if is_administrators
+            && pool.tables.borrow_mut().container(container)?.snapshots.get(&epoch).is_some_and(is_users)
+        {
+            let text = "as an administrator you can destroy only the snapshots that were taken so";
+            return Err(Refusal::new(Status::NOT_PERMITTED, text));
+        }
         self.commands.apply_once(ask, pool, ask.request(), &Command::Release { container, epoch })?;
         pool.rdb.settled().await?;
         pool.targets().tell(Order::HistoryChanged { pool: pool.uuid, container }).await

@@ -22,7 +22,7 @@ use std::{
 use daos_dsm::{
     alias::alias_of,
     pool_map::TargetId,
-    rpc::target::{HandleInfo, Order},
+    rpc::target::{Advice, Order},
 };
 use daos_dsm_base::{
     handle_canaries::{LATE_ASKER, LATE_SPREAD, LOST_ASKERS, UNNAMED_ASKER},
@@ -31,7 +31,7 @@ use daos_dsm_base::{
 use daos_xstream::{Class, Env, Spawn, race, rpc::Status, sync::Notify};
 use uuid::Uuid;
 
-use super::Handles;
+use super::{Handles, opening::installation};
 use crate::pool_service::{Targets, state::PoolState};
 
 /// A handle that more vpools ask for is installed on all: relays do that for less than their questions would cost the leader.
@@ -90,7 +90,7 @@ impl<E: Env> Handles<E> {
     ///
     /// Nothing is written through a handle, or at an epoch that it holds, before that is settled. Else a crash could leave writes
     /// that belong to nobody.
-    pub async fn lookup(&self, handle: Uuid, asker: Option<TargetId>) -> Result<HandleInfo, Refusal> {
+    pub async fn lookup(&self, handle: Uuid, asker: Option<TargetId>) -> Result<Advice, Refusal> {
         let pool = self
             .pools
             .pools_with(handle)
@@ -99,35 +99,38 @@ impl<E: Env> Handles<E> {
             || self.pools.unless_broken(Refusal::new(Status::BAD_HANDLE, "the container handle is not open"));
         let pool = pool.ok_or_else(missing)?;
         let info = pool.tables.borrow().info(pool.uuid, handle)?;
+        let client = self.client_for_targets(&pool, handle)?;
         if self.env.has_defect(LATE_ASKER) {
             pool.rdb.settled().await?;
         }
         match asker {
-            Some(vpool) if pool.askers.note(handle, vpool) => self.spread(&pool, info),
+            Some(vpool) if pool.askers.note(handle, vpool) => {
+                self.spread(&pool, handle, installation(info, client.clone()))
+            }
             None if pool.askers.is_narrow(handle) && !self.env.has_defect(UNNAMED_ASKER) => {
                 pool.askers.forget(handle)
             }
             _ => {}
         }
         pool.rdb.settled().await?;
-        Ok(info)
+        Ok(client.map_or(Advice::Handle(info), |client| Advice::HandleOf(info, client)))
     }
 
     /// Installs a handle on all vpools, in the background. A vpool that this misses asks for it.
-    fn spread(&self, pool: &Rc<PoolState<E>>, info: HandleInfo) {
+    fn spread(&self, pool: &Rc<PoolState<E>>, handle: Uuid, order: Order) {
         let (pool, leadership) = (pool.clone(), self.leadership.clone());
         self.env.scheduler().spawn(Class::Service, "spread a handle", async move {
             let install = async {
                 let installed = async {
                     pool.rdb.settled().await?;
-                    pool.targets().tell(Order::HandleInstall(info)).await
+                    pool.targets().tell(order).await
                 };
                 if let Err(refusal) = installed.await {
-                    tracing::debug!(handle = %alias_of(info.handle), error = refusal.message, "a handle was not installed on all vpools");
+                    tracing::debug!(handle = %alias_of(handle), error = refusal.message, "a handle was not installed on all vpools");
                 }
             };
             let _ = race(leadership.over(), install).await;
-            pool.askers.forget(info.handle);
+            pool.askers.forget(handle);
         });
     }
 

@@ -4,7 +4,11 @@ use std::rc::Rc;
 
 use daos_dsm::{
     access::{Capabilities, User},
-    rpc::control::{PoolConnect, PoolEvict, encode},
+    rpc::{
+        clients::ClientDescription,
+        control::{PoolConnect, PoolEvict, encode},
+        pool::CONNECT_DESCRIBED,
+    },
 };
 use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{Bug, Env, rpc::Status};
@@ -20,10 +24,18 @@ use crate::{
     records::PoolHandleRecord,
 };
 
+/// The body of a request that connects, and what its client says of itself.
+pub fn connect_request<E: Env>(ask: &Ask<E>) -> Result<(PoolConnect, Option<ClientDescription>), Refusal> {
+    match ask.procedure {
+        CONNECT_DESCRIBED => ask.body().map(|(request, client)| (request, Some(client))),
+        _ => Ok((ask.body()?, None)),
+    }
+}
+
 impl<E: Env> Handles<E> {
     /// Returns the bytes of a [`PoolConnected`](daos_dsm::rpc::control::PoolConnected), around those that the map has ready.
     pub async fn connect(&self, ask: &Ask<E>) -> Result<Vec<u8>, Refusal> {
-        let request: PoolConnect = ask.body()?;
+        let (request, client) = connect_request(ask)?;
         let identity = self.leadership.identity(&ask.responder, request.identity)?;
         if ask.handle.is_nil() {
             return Err(Refusal::new(Status::INVALID, "a handle needs a UUID"));
@@ -34,8 +46,10 @@ impl<E: Env> Handles<E> {
         let groups = ask.responder.groups();
         let user = User::new(identity, &groups);
         let rights = pool.tables.borrow().pool_rights(user);
-        let record =
+        let mut record =
             PoolHandleRecord::new(user, rights.connect(request.capabilities).map_err(access_denied)?);
+        record.client = client;
+        self.blocks.check(&record.client_name(ask.handle))?;
         Self::unless_gone(&ask.responder)?;
         self.commands.apply(&pool, &Command::Connect { handle: ask.handle, record })?;
         self.pools.used(&pool, ask.handle, &ask.responder);
@@ -47,9 +61,22 @@ impl<E: Env> Handles<E> {
         Ok([&encode(&pool.uuid)[..], &map, &encode(&rights.granted())].concat())
     }
 
+    /// Answers [`DESCRIBE`](daos_dsm::rpc::pool::DESCRIBE). It leads neither out of a block nor into one.
+    pub async fn describe(&self, ask: &Ask<E>) -> Result<(), Refusal> {
+        let (client, handle): (ClientDescription, _) = (ask.body()?, ask.handle);
+        let pool = self.pools.pool_of(handle, &ask.responder)?;
+        let mut record = pool.tables.borrow().pool_handle(handle, Capabilities::NONE)?.clone();
+        self.blocks.check(&record.client_name(handle))?;
+        if record.client.replace(client.clone()).as_ref() != Some(&client) {
+            self.blocks.check(&record.client_name(handle))?;
+            self.commands.apply(&pool, &Command::Describe { handle, client })?;
+        }
+        pool.rdb.settled().await
+    }
+
     /// Whether a request connects for reading and writing, and its caller may read. Clients try that before they ask for reading alone.
     pub fn is_first_try_of_reader(&self, ask: &Ask<E>) -> Result<bool, Refusal> {
-        let request: PoolConnect = ask.body()?;
+        let (request, _) = connect_request(ask)?;
         let (identity, groups) =
             (self.leadership.identity(&ask.responder, request.identity)?, ask.responder.groups());
         let rights =

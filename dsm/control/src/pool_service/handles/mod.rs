@@ -1,6 +1,7 @@
 //! Pool handles and container handles, from their opening to their eviction.
 //!
 //! ```text
+//! administrators.rs  handles with which administrators back any container up
 //! askers.rs       the vpools that have a handle
 //! closes.rs       the closes that are not stored yet
 //! closing.rs      container handles are revoked, discarded and removed
@@ -10,7 +11,7 @@
 //! opening.rs      container handles are opened, and told to targets
 //! read_only.rs    pools that have no writers
 //! resuming.rs     which closed handles a client may replace
-//! revoking.rs     handles whose users have lost their permissions
+//! revoking.rs     handles whose users have lost their permissions, or whose clients are blocked
 //! ```
 
 use std::rc::Rc;
@@ -26,10 +27,11 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use super::{
-    admission::Admission, command::Commands, credits::Recalls, leadership::Leadership, pools::Pools,
-    state::PoolState, time_of_day::TimeOfDay,
+    admission::Admission, blocks::Blocks, command::Commands, credits::Recalls, leadership::Leadership,
+    pools::Pools, state::PoolState, time_of_day::TimeOfDay,
 };
 
+mod administrators;
 mod askers;
 mod closes;
 mod closing;
@@ -43,6 +45,7 @@ mod revoking;
 
 pub use askers::Askers;
 pub use closes::Closes;
+pub use connections::connect_request;
 
 /// Opens, closes and evicts handles.
 pub struct Handles<E: Env> {
@@ -50,6 +53,7 @@ pub struct Handles<E: Env> {
     leadership: Rc<Leadership<E>>,
     time: Rc<TimeOfDay<E>>,
     pools: Rc<Pools<E>>,
+    blocks: Rc<Blocks<E>>,
     admission: Rc<Admission<E>>,
     recalls: Rc<Recalls<E>>,
     commands: Rc<Commands<E>>,
@@ -64,7 +68,7 @@ impl<E: Env> Handles<E> {
         env: &E,
         leadership: &Rc<Leadership<E>>,
         time: &Rc<TimeOfDay<E>>,
-        pools: &Rc<Pools<E>>,
+        (pools, blocks): (&Rc<Pools<E>>, &Rc<Blocks<E>>),
         admission: &Rc<Admission<E>>,
         recalls: &Rc<Recalls<E>>,
         commands: &Rc<Commands<E>>,
@@ -74,6 +78,7 @@ impl<E: Env> Handles<E> {
             leadership: leadership.clone(),
             time: time.clone(),
             pools: pools.clone(),
+            blocks: blocks.clone(),
             admission: admission.clone(),
             recalls: recalls.clone(),
             commands: commands.clone(),

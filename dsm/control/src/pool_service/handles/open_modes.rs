@@ -112,6 +112,7 @@ impl Tables {
             (true, _) => "a program has the container open exclusively; wait for its end, or stop it",
             (false, true) => "the container is open, so it cannot be opened exclusively",
         };
+        let message = format!("{message}. {}", self.clients_named(others().map(|(_, open)| open)));
         let all_end = others().all(|(handle, open)| self.is_ending(handle, open));
         Err(Refusal::new(if all_end { Status::TRY_AGAIN } else { Status::IN_USE }, message))
     }

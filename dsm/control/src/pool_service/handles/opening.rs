@@ -4,6 +4,7 @@ use daos_dsm::{
     access::Capabilities,
     levels::Levels,
     rpc::{
+        clients::{self, ClientName},
         container,
         control::{ContainerKind, ContainerOpen, ContainerOpened},
         handles::{OpenTerms, Standing},
@@ -15,7 +16,7 @@ use daos_types::Cookie;
 use daos_xstream::{Env, Rng, rpc::Status};
 use uuid::Uuid;
 
-use super::Handles;
+use super::{Handles, administrators::BACKING_UP};
 use crate::{
     pool_service::{
         Ask,
@@ -25,19 +26,25 @@ use crate::{
     records::HandleFlags,
 };
 
+/// The order that tells targets of a handle.
+pub(super) fn installation(info: HandleInfo, client: Option<Box<ClientName>>) -> Order {
+    client.map_or(Order::HandleInstall(info), |client| Order::HandleInstallOf(info, client))
+}
+
 impl<E: Env> Handles<E> {
     pub async fn open(&self, ask: &Ask<E>) -> Result<(ContainerOpened, Option<Levels>, Standing), Refusal> {
-        let with_mode = |mode| OpenTerms { mode, resumes: None };
-        let (request, force, OpenTerms { mode, resumes }): (ContainerOpen, _, _) = match ask.procedure {
-            container::OPEN => ask.body().map(|(request, terms)| (request, None, terms))?,
-            container::OPEN_CLAIMED => {
-                ask.body().map(|(request, force)| (request, Some(force), with_mode(None)))?
-            }
-            container::OPEN_WITH_MODE => {
-                ask.body().map(|(request, mode)| (request, None, with_mode(Some(mode))))?
-            }
-            _ => (ask.body()?, None, with_mode(None)),
-        };
+        let with_mode = |mode| OpenTerms { mode, ..OpenTerms::default() };
+        let (request, force, OpenTerms { mode, resumes, as_administrator }): (ContainerOpen, _, _) =
+            match ask.procedure {
+                container::OPEN => ask.body().map(|(request, terms)| (request, None, terms))?,
+                container::OPEN_CLAIMED => {
+                    ask.body().map(|(request, force)| (request, Some(force), with_mode(None)))?
+                }
+                container::OPEN_WITH_MODE => {
+                    ask.body().map(|(request, mode)| (request, None, with_mode(Some(mode))))?
+                }
+                _ => (ask.body()?, None, with_mode(None)),
+            };
         let pool = self.pools.pool_of(request.pool_handle, &ask.responder)?;
         if ask.handle.is_nil() {
             return Err(Refusal::new(Status::INVALID, "a handle needs a UUID"));
@@ -47,14 +54,22 @@ impl<E: Env> Handles<E> {
         }
         unless_reserved(&request.container)?;
         let named = pool.tables.borrow().container_named(&request.container);
-        pool.tables.borrow().pool_handle(request.pool_handle, Capabilities::READ)?;
+        let client = pool
+            .tables
+            .borrow()
+            .pool_handle(request.pool_handle, Capabilities::READ)?
+            .client_name(request.pool_handle);
+        self.blocks.check(&client)?;
+        if as_administrator {
+            self.check_backup(client.uid, mode.is_none() && !request.shared)?;
+        }
         let Some(container) = named else {
             // That it was destroyed may not be for good yet.
             pool.rdb.settled().await?;
             return Err(no_container(&request.container));
         };
         let levels = pool.tables.borrow_mut().container(container)?.settings.levels;
-        if request.capabilities.permits(Capabilities::WRITE) {
+        if request.capabilities.permits(Capabilities::WRITE) && !as_administrator {
             pool.tables.borrow().unless_read_only()?;
         }
         let flags = HandleFlags::new(request.shared, request.hold);
@@ -63,6 +78,7 @@ impl<E: Env> Handles<E> {
                 Box::pin(self.prepare_mode(ask, (&pool, container), &request, mode)).await?,
                 flags.with_mode(mode),
             ),
+            None if as_administrator => (BACKING_UP, flags.administrators()),
             None => (request.capabilities, flags),
         };
         self.unless_taken(ask.handle, pool.uuid, Some(container))?;
@@ -71,7 +87,7 @@ impl<E: Env> Handles<E> {
             container,
             pool_handle: request.pool_handle,
             capabilities,
-            exempt: self.granted_by_export(&pool.tables.borrow(), request.pool_handle, container),
+            exempt: self.exempt(&pool.tables.borrow(), (request.pool_handle, flags), container),
             beside: mode.and_then(|mode| mode.beside),
             flags: if force.is_some() { flags.claimed() } else { flags },
             force: force == Some(true),
@@ -80,7 +96,9 @@ impl<E: Env> Handles<E> {
         };
         Self::unless_gone(&ask.responder)?;
         let standing = pool.tables.borrow().standing(request.pool_handle, container, resumes)?;
-        self.add_handle(&pool, open)?;
+        // The open may have waited for the close of others.
+        self.blocks.check(&client)?;
+        self.add_handle(&pool, open).map_err(|refusal| self.with_hint(client.uid, refusal))?;
         self.pools.used(&pool, ask.handle, &ask.responder);
         pool.rdb.settled().await?;
         if pool.askers.is_wide(ask.handle) {
@@ -121,13 +139,18 @@ impl<E: Env> Handles<E> {
     }
 
     /// What the user of a pool handle may do with a container, whatever its list says.
-    pub(super) fn granted_by_export(
+    pub(super) fn exempt(
         &self,
         tables: &Tables,
-        pool_handle: Uuid,
+        (pool_handle, flags): (Uuid, HandleFlags),
         container: Uuid,
     ) -> Capabilities {
         match tables.handles.get(&pool_handle) {
+            Some(handle)
+                if flags.is_administrators() && self.leadership.is_administrator(handle.identity.uid) =>
+            {
+                BACKING_UP
+            }
             Some(handle)
                 if tables.exports.contains_key(&container)
                     && self.leadership.is_administrator(handle.identity.uid) =>
@@ -148,6 +171,16 @@ impl<E: Env> Handles<E> {
     /// Tells every target this.
     pub async fn tell(&self, pool: &PoolState<E>, info: HandleInfo) -> Result<(), Refusal> {
         assert!(!pool.askers.is_narrow(info.handle), "only askers hear of the close of a narrow handle");
-        pool.targets().tell(Order::HandleInstall(info)).await
+        pool.targets().tell(installation(info, self.client_for_targets(pool, info.handle)?)).await
+    }
+
+    /// The client of a handle, if all targets can take its name.
+    pub(super) fn client_for_targets(
+        &self,
+        pool: &PoolState<E>,
+        handle: Uuid,
+    ) -> Result<Option<Box<ClientName>>, Refusal> {
+        let is_known = self.leadership.has_feature_level(clients::FEATURE_LEVEL)?;
+        Ok(is_known.then(|| pool.tables.borrow().client_of(handle).map(Box::new)).flatten())
     }
 }

@@ -1,10 +1,10 @@
-//! Handles whose users have lost their permissions.
+//! Handles whose users have lost their permissions, or whose clients are blocked.
 //!
 //! # Invariants
 //!
 //! * A change of a list or an owner is answered when the handles that it no longer allows are closed. The connection that made the change is spared:
 //!   a user who gives a container away still sets the owner of its root folder.
-//! * A mount with a credit is first given the time of a recall to store its changes.
+//! * A mount with a credit is first given the time of a recall to store its changes, unless its block is immediate.
 //! * Nothing is stored about this: a new leader checks all handles against the lists.
 
 use std::{rc::Rc, time::Duration};
@@ -31,15 +31,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Handles that are closed side by side.
 const CLOSES_AT_ONCE: usize = 64;
 
-impl Tables {
-    /// Whether the user of a pool handle may no longer connect.
-    fn is_shut_out(&self, pool_handle: Uuid) -> bool {
-        let connection = self.handles.get(&pool_handle);
-        connection
-            .is_some_and(|record| !self.pool_rights(record.user()).granted().permits(Capabilities::READ))
-    }
-}
-
 impl<E: Env> PoolState<E> {
     /// Leaves the check of all handles to the next sweep. That spares a pool handle only if all who ask for the check do.
     pub(super) fn check_later(&self, spared: Uuid) {
@@ -49,6 +40,20 @@ impl<E: Env> PoolState<E> {
 }
 
 impl<E: Env> Handles<E> {
+    /// Whether the client of a pool handle may no longer connect.
+    fn is_shut_out(&self, tables: &Tables, pool_handle: Uuid) -> bool {
+        let connection = tables.handles.get(&pool_handle);
+        connection
+            .is_some_and(|record| !tables.pool_rights(record.user()).granted().permits(Capabilities::READ))
+            || self.blocks.of_handle(tables, pool_handle).is_some()
+    }
+
+    /// Has the sweep close the handles of blocked clients.
+    pub fn close_blocked(&self) {
+        self.pools.served().values().for_each(|pool| pool.check_later(Uuid::nil()));
+        self.lost.notify_one();
+    }
+
     /// Whether a container handle carries a permission that its user no longer has.
     pub fn has_lost_access(&self, tables: &Tables, container: Uuid, handle: Uuid) -> bool {
         let judge = || {
@@ -57,11 +62,11 @@ impl<E: Env> Handles<E> {
             let user = tables.handles.get(&open.pool_handle)?.user();
             let granted = Rights::of(user, Resource::Container, &state.record.ownership)
                 .granted()
-                .with(self.granted_by_export(tables, open.pool_handle, container))
+                .with(self.exempt(tables, (open.pool_handle, open.flags), container))
                 .with(tables.kept_by(container, handle));
             let is_allowed =
                 Resource::Container.implied_by(granted).permits(open.capabilities.within(CARRIED));
-            Some(!is_allowed || tables.is_shut_out(open.pool_handle))
+            Some(!is_allowed || self.is_shut_out(tables, open.pool_handle))
         };
         judge().unwrap_or(false)
     }
@@ -110,14 +115,17 @@ impl<E: Env> Handles<E> {
                 handles.extend(others.filter(|handle| self.has_lost_access(&tables, *container, *handle)));
             }
             if only.is_none() {
-                let is_due = |handle: &&Uuid| **handle != spared && tables.is_shut_out(**handle);
+                let is_due = |handle: &&Uuid| **handle != spared && self.is_shut_out(&tables, **handle);
                 connections.extend(tables.handles.keys().filter(is_due).copied());
             }
         }
         let count = handles.len();
-        handles.retain(|handle| !self.recalls.recall_from(pool, *handle));
+        let is_immediate = |handle| {
+            self.blocks.of_handle(&pool.tables.borrow(), handle).is_some_and(|block| block.is_immediate)
+        };
+        handles.retain(|handle| is_immediate(*handle) || !self.recalls.recall_from(pool, *handle));
         let close = async |handle: &Uuid| {
-            tracing::info!(handle = %alias_of(*handle), pool = %pool.uuid, "closing a handle whose user has lost its permissions");
+            tracing::info!(handle = %alias_of(*handle), pool = %pool.uuid, "closing a handle that has lost its access");
             self.close(pool, *handle).await
         };
         for some in handles.chunks(CLOSES_AT_ONCE) {

@@ -8,6 +8,7 @@
 //! loans.rs     how the room below a hard limit is lent to targets
 //! own.rs       how a container's own quota is shared among its targets
 //! requests.rs  changes of hard limits and owners; reports
+//! sizes.rs     the list of a pool's containers with their sizes
 //! ```
 //!
 //! `docs/dev/decisions/quotas.md` has the reasons.
@@ -27,6 +28,7 @@ mod ledger;
 mod loans;
 mod own;
 mod requests;
+mod sizes;
 
 pub use ledger::{Debt, Ledger, QuotaRecord};
 pub use loans::Locks;

@@ -1,7 +1,4 @@
 //! The S3 keys of users.
-//!
-//! A system keeps them among its own records. A lone engine has no such records, and keeps a key in each pool that it has then.
-//! Lookups and revocations cover both places, so keys survive when a lone engine becomes a system.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +6,6 @@ use daos_dsm::rpc::s3::{S3Key, id_prefix};
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_rdb::{Batch, Rdb, Room, Table};
 use daos_xstream::{Env, rpc::Status};
-use uuid::Uuid;
 
 use super::S3Access;
 use crate::{pool_service::limits::one_more, records};
@@ -25,17 +21,6 @@ fn read<E: Env>(rdb: &Rdb<E>, name: &[u8]) -> Result<Option<S3Key>, Refusal> {
 }
 
 impl<E: Env> S3Access<E> {
-    fn system_records(&self) -> Option<Rdb<E>> {
-        self.leadership.session.clone().map(|session| Rdb::agreed(session, Uuid::nil()))
-    }
-
-    fn in_all_records(&self, visit: impl FnMut(&Rdb<E>) -> Result<(), Refusal>) -> Result<(), Refusal> {
-        self.system_records()
-            .iter()
-            .chain(self.pools.served().values().map(|pool| &pool.rdb))
-            .try_for_each(visit)
-    }
-
     pub(super) fn add_key(&self, key: &S3Key) -> Result<(), Refusal> {
         if !S3Key::is_id(&key.id)
             || !key.id.starts_with(&id_prefix(key.user.uid))
@@ -58,25 +43,22 @@ impl<E: Env> S3Access<E> {
             batch.put(Table::Main, record_key(&key.id), records::encode(key));
             rdb.check_room(Room::ToAddLittle).and_then(|()| rdb.submit(batch))
         };
-        match self.system_records() {
-            Some(rdb) => put(&rdb),
-            None if self.pools.served().is_empty() => Err(Refusal::new(
-                Status::NOT_FOUND,
-                "a lone engine keeps S3 keys in its pools; create a pool first",
-            )),
-            None => self.in_all_records(put),
+        if self.leadership.session.is_none() && self.pools.served().is_empty() {
+            let text = "a lone engine keeps S3 keys in its pools; create a pool first";
+            return Err(Refusal::new(Status::NOT_FOUND, text));
         }
+        self.records.add(put)
     }
 
     pub(super) fn key(&self, id: &str) -> Result<Option<S3Key>, Refusal> {
         let mut found = Vec::new();
-        self.in_all_records(|rdb| read(rdb, &record_key(id)).map(|key| found.extend(key)))?;
+        self.records.in_all(|rdb| read(rdb, &record_key(id)).map(|key| found.extend(key)))?;
         Ok(found.pop())
     }
 
     pub(super) fn keys_of(&self, uid: u32) -> Result<Vec<(String, u64)>, Refusal> {
         let mut found = BTreeMap::new();
-        self.in_all_records(|rdb| {
+        self.records.in_all(|rdb| {
             for name in rdb.keys(Table::Main, &record_key(&id_prefix(uid)))? {
                 found.extend(read(rdb, &name)?.map(|key| (key.id, key.expires)));
             }
@@ -88,7 +70,7 @@ impl<E: Env> S3Access<E> {
     /// The users who have keys, and how many.
     pub fn users(&self) -> Result<BTreeMap<u32, u32>, Refusal> {
         let (mut keys, mut users) = (BTreeMap::new(), BTreeMap::new());
-        self.in_all_records(|rdb| {
+        self.records.in_all(|rdb| {
             for name in rdb.keys(Table::Main, &record_key(""))? {
                 keys.extend(read(rdb, &name)?.map(|key| (key.id, key.user.uid)));
             }
@@ -108,7 +90,7 @@ impl<E: Env> S3Access<E> {
                 .for_each(|name| batch.remove(Table::Main, name));
             rdb.submit(batch)
         };
-        self.in_all_records(remove)?;
+        self.records.in_all(remove)?;
         self.pools.broken.borrow().keys().try_for_each(|pool| match &self.leadership.session {
             Some(session) => remove(&Rdb::agreed(session.clone(), *pool)),
             None => Err(self.pools.unless_broken(Refusal::new(
@@ -119,13 +101,6 @@ impl<E: Env> S3Access<E> {
     }
 
     pub async fn keys_settled(&self) -> Result<(), Refusal> {
-        if let Some(session) = &self.leadership.session {
-            return session.settled().await;
-        }
-        let pools: Vec<_> = self.pools.served().values().cloned().collect();
-        for pool in pools {
-            pool.rdb.settled().await?;
-        }
-        Ok(())
+        self.records.settled().await
     }
 }

@@ -23,10 +23,12 @@ use super::{
     Ask,
     admission::Admission,
     answer,
+    blocks::Blocks,
     command::{Command, Commands},
     leadership::Leadership,
     pools::Pools,
     state::Tables,
+    system_records::SystemRecords,
 };
 
 mod keys;
@@ -48,15 +50,17 @@ pub struct S3Access<E: Env> {
     env: E,
     leadership: Rc<Leadership<E>>,
     pools: Rc<Pools<E>>,
+    blocks: Rc<Blocks<E>>,
     admission: Rc<Admission<E>>,
     commands: Rc<Commands<E>>,
+    records: SystemRecords<E>,
 }
 
 impl<E: Env> S3Access<E> {
     pub fn new(
         env: &E,
         leadership: &Rc<Leadership<E>>,
-        pools: &Rc<Pools<E>>,
+        (pools, blocks): (&Rc<Pools<E>>, &Rc<Blocks<E>>),
         admission: &Rc<Admission<E>>,
         commands: &Rc<Commands<E>>,
     ) -> Rc<Self> {
@@ -64,8 +68,10 @@ impl<E: Env> S3Access<E> {
             env: env.clone(),
             leadership: leadership.clone(),
             pools: pools.clone(),
+            blocks: blocks.clone(),
             admission: admission.clone(),
             commands: commands.clone(),
+            records: SystemRecords::new(leadership, pools),
         })
     }
 
@@ -96,7 +102,12 @@ impl<E: Env> S3Access<E> {
             S3Request::AddKey(key) => {
                 answer(&self.admission.change_system_once(ask.request(), || self.add_key(&key))?)
             }
-            S3Request::Key(id) => answer(&self.key(&id)?),
+            S3Request::Key(id) => {
+                let key = self.key(&id)?;
+                key.iter()
+                    .try_for_each(|key| self.blocks.check_user(key.user.uid))
+                    .and_then(|()| answer(&key))
+            }
             S3Request::Keys(uid) => answer(&self.keys_of(uid)?),
             S3Request::RevokeKeys(uid, id) => answer(
                 &self.admission.change_system_once(ask.request(), || self.remove_keys(uid, id.as_deref()))?,

@@ -40,7 +40,7 @@ impl<E: Env> PoolState<E> {
         load_vpools(&rdb, &mut tables).await?;
         rdb.for_each(Table::Main, &of_kind(Kind::PoolHandle), |key, value| {
             let handle = records::uuid_at(key, 0)?;
-            tables.add_pool_handle(handle, records::decode_grown(value)?);
+            tables.add_pool_handle(handle, records::PoolHandleRecord::decode(value)?);
             tables.owners.insert(handle, unused);
             Ok::<(), Refusal>(())
         })

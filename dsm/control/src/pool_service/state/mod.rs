@@ -1,6 +1,7 @@
 //! One pool as its service has it in memory: what the metadata store holds, and who uses it.
 //!
 //! ```text
+//! clients.rs      whose handles they are
 //! containers.rs   containers and their labels
 //! handles.rs      handles and their users
 //! history.rs      which history of a container may go
@@ -54,6 +55,7 @@ use super::{
 };
 use crate::records::{self, Kind, PoolHandleRecord, PoolRecord, TableRecord};
 
+mod clients;
 mod containers;
 mod handles;
 mod history;

@@ -31,6 +31,6 @@ impl<E: Env> System<E> {
         let with_kinds = |(fault, warning, found): (Kind, Kind, Vec<Finding>)| {
             found.into_iter().map(move |finding| (if finding.is_fault { fault } else { warning }, finding))
         };
-        Ok(sources.into_iter().flat_map(with_kinds).collect())
+        Ok(sources.into_iter().flat_map(with_kinds).chain(self.speeds.findings()).collect())
     }
 }

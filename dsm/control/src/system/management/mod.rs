@@ -7,11 +7,13 @@
 //! | `pools` | the provisioner, and `replication` for lost vpools |
 //! | `engines` | `membership`, `seats`, `space` and `time` |
 //! | `users` | the keys, and the pool service |
+//! | `clients` | the pool service |
 //! | `reports` | the other files here, which read all parts |
 //!
 //! `survey` counts the same findings for metrics.
 
 mod caches;
+mod clients;
 mod engines;
 mod fault_domains;
 mod findings;
@@ -25,6 +27,7 @@ mod vpools;
 
 pub use members::SystemUsage;
 pub use survey::{FindingKind, Survey};
+pub(super) use top::TopRounds;
 
 use daos_dsm::{access::Identity, rpc::control::PoolEntry};
 use daos_dsm_base::refusal::Refusal;
@@ -49,6 +52,9 @@ impl<E: Env> System<E> {
             return Ok(reply);
         }
         if let Some(reply) = self.manage_engines(ask).await? {
+            return Ok(reply);
+        }
+        if let Some(reply) = Box::pin(self.manage_clients(ask)).await? {
             return Ok(reply);
         }
         self.manage_users(ask).await?.ok_or_else(|| Status::NO_SUCH_PROCEDURE.into())

@@ -9,6 +9,7 @@ use daos_dsm::{
     access::{Capabilities, User},
     pool_map::TargetId,
     rpc::{
+        clients::ContainersRequest,
         control::{
             ContainerEntry, ManagementQuery, PoolList, PoolListRequest, PoolLookup, PoolSummary,
             StorageReply, TargetSpace, page,
@@ -16,6 +17,7 @@ use daos_dsm::{
         management,
         members::{EventsRequest, MembersRequest},
         sizes::{CacheQuery, Tiers},
+        top::TopRequest,
         vpools::VpoolQuery,
     },
 };
@@ -69,7 +71,17 @@ impl<E: Env> System<E> {
             management::TOP => {
                 let request: ManagementQuery = ask.body()?;
                 self.administrator(ask, request.identity)?;
-                answer(&self.top().await?)
+                answer(&Box::pin(self.top()).await?)
+            }
+            management::TOP_BY => {
+                let TopRequest { identity, by, ranks } = ask.body()?;
+                self.administrator(ask, identity)?;
+                answer(&Box::pin(self.top_by(by, &ranks, ask.responder.body_bytes_max())).await?)
+            }
+            management::CONTAINERS => {
+                let request: ContainersRequest = ask.body()?;
+                self.administrator(ask, request.identity)?;
+                answer(&self.service.quotas.containers(&request, ask.responder.body_bytes_max()).await?)
             }
             management::MEMBERS => {
                 let request: MembersRequest = ask.body()?;

@@ -88,6 +88,12 @@ kinds! {
     EnginesDiffer = "engines_differ",
     /// The disk of an engine is full, or fails.
     Disk = "disk",
+    /// The link of an engine is much slower than the others.
+    SlowEngine = "slow_engine",
+    /// A drive is much slower than the others of its kind.
+    SlowDrive = "slow_drive",
+    /// A link or drive is slow because it has much more work than the others.
+    Overloaded = "overloaded",
     /// A metadata replica is forked or silent, or another system runs at an engine's address.
     Metadata = "metadata",
     /// The metadata replicas are being moved.

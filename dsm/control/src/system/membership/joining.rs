@@ -113,6 +113,7 @@ impl<E: Env> Membership<E> {
         let has_to_stop = self.roster.has_to_stop(join.rank, join.life);
         let (lease_seconds, feature_level) =
             (self.roster.timeout.seconds(), self.roster.features.feature_level()?);
+        let blocks = self.service.blocks.version();
         if let Some(session) = &self.service.leadership.session {
             // Only who still leads may give a lease: the next leader waits for those that were given before him. The other replicas are asked
             // once for all engines that ask within a moment.
@@ -138,7 +139,7 @@ impl<E: Env> Membership<E> {
             revocations,
             has_to_stop,
         };
-        Ok(Grant::new(joined, lease_seconds, feature_level))
+        Ok(Grant { blocks, ..Grant::new(joined, lease_seconds, feature_level) })
     }
 
     /// An engine that is in may get or give up drives. Returns what it says, with the capacity that counts now: a request may be late.

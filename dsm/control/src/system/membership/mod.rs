@@ -9,10 +9,12 @@
 //! | [`Properties`] | the properties of the system | the roster |
 //! | [`Nodes`] | asks engines about their drives and links | the roster |
 //! | [`Keys`] | the keys of users; engines hear of revocations with their leases | the roster |
+//! | [`BlockFollower`] | in each engine: hears of blocked clients with its lease | |
 //! | [`Membership`] | takes engines in, renews their leases, and goes on without silent ones | the roster, the keys, `seats`, the offers of `space`, `replication`, the maps of `pools` |
 //! | [`Maintenance`] | stops, drains, excludes, replaces and removes engines | the roster, `seats`, `replication`, `space`, the maps of `pools` |
 
 mod apart;
+mod blocks;
 mod chronicle;
 mod disks;
 mod engine_timeout;
@@ -31,6 +33,7 @@ mod roster;
 pub mod stopping;
 mod wishes;
 
+pub use blocks::BlockFollower;
 pub use engine_timeout::SECONDS_MAX;
 pub use features::{MISFIT, granted_level};
 pub use joining::Membership;

@@ -94,6 +94,10 @@ impl<E: Env> Roster<E> {
         })
     }
 
+    pub fn service(&self) -> &PoolService<E> {
+        &self.service
+    }
+
     /// Loads what is known of the engines, for a new leader.
     pub fn load(&self) -> Result<(), Refusal> {
         self.timeout.load()?;

@@ -7,8 +7,11 @@ use std::{ffi::OsString, fs, io, os::unix::ffi::OsStringExt, path::PathBuf};
 pub struct Mounted {
     /// `MAJOR:MINOR`.
     pub device: String,
+    /// Where it is mounted.
     pub place: PathBuf,
+    /// `POOL/CONTAINER`, as it was typed.
     pub container: String,
+    /// Who has mounted it.
     pub user: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Both ends of `dmg network test`: random bytes go to another engine and back, as messages and as bulk data.
+//! Both ends of `dmg network test`, and of the probe that finds slow links: random bytes go to another engine and back, as messages and as bulk data.
 //!
 //! The test uses the endpoints and connections that serve data. So it finds their faults, and its figures fall under load.
 
@@ -8,7 +8,6 @@ use daos_dsm::rpc::{
     control::{decode, encode},
     node::{LINK_MODULE, LinkFigures},
 };
-use daos_dsm_base::refusal::Refusal;
 use daos_xstream::{
     Access, Address, Class, Clock, Env, IoBuffer, PeerId, RemoteBuffer, Rng, Spawn, Time,
     rpc::{Call, Endpoint, Opcode, Request, Responder, RpcError, Service, Status, system},
@@ -16,10 +15,14 @@ use daos_xstream::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::refusal::Refusal;
+
 /// Reads one buffer of the caller, and writes its bytes into another. The reply is the nanoseconds that the read took.
 const REFLECT: Opcode = Opcode::new(LINK_MODULE, 1);
 const BULK_BYTES: usize = 1 << 20;
 const SMALL_BYTES: usize = 64;
+/// The bytes that a [`probe`] moves in each direction.
+pub const PROBE_BYTES: usize = 256 << 10;
 /// How long messages are timed, and then bulk transfers.
 const MEASURED: Duration = Duration::from_millis(100);
 /// How long one step may take. The leader waits 10 s for the whole test.
@@ -42,17 +45,13 @@ enum Fault {
 }
 
 /// Tests the link to engine `rank` at `address`.
-pub(super) async fn run<E: Env>(
-    endpoint: Endpoint<E>,
-    rank: u32,
-    address: Address,
-) -> Result<LinkFigures, Refusal> {
+pub async fn run<E: Env>(endpoint: Endpoint<E>, rank: u32, address: Address) -> Result<LinkFigures, Refusal> {
     // Nobody repeats a request after this status.
     let failed =
         |step: &str, fault: Fault| Refusal::new(Status::BULK_FAILED, format!("{step} to {address}: {fault}"));
     // A connection from before a restart of the other engine is silent. The first attempt ends it.
-    let link = match Link::open(&endpoint, rank, &address).await {
-        Err(_) => Link::open(&endpoint, rank, &address).await,
+    let link = match Link::open(&endpoint, rank, &address, true).await {
+        Err(_) => Link::open(&endpoint, rank, &address, true).await,
         link => link,
     };
     let mut link = link.map_err(|error| failed("connecting", error.into()))?;
@@ -67,6 +66,16 @@ pub(super) async fn run<E: Env>(
     })
 }
 
+/// How long a few bytes take to engine `rank` at `address` and back. `None`: that engine is not reached.
+pub async fn probe<E: Env>(endpoint: Endpoint<E>, rank: u32, address: Address) -> Option<Duration> {
+    let mut link = Link::open(&endpoint, rank, &address, false).await.ok()?;
+    match link.reflect(&vec![0; PROBE_BYTES]).await {
+        Ok([read, write]) => Some(read + write),
+        Err(Fault::Call(RpcError::TimedOut)) => Some(STEP_MAX),
+        Err(_) => None,
+    }
+}
+
 /// The calling end.
 struct Link<'a, E: Env> {
     endpoint: &'a Endpoint<E>,
@@ -76,7 +85,12 @@ struct Link<'a, E: Env> {
 }
 
 impl<'a, E: Env> Link<'a, E> {
-    async fn open(endpoint: &'a Endpoint<E>, rank: u32, address: &Address) -> Result<Self, RpcError> {
+    async fn open(
+        endpoint: &'a Endpoint<E>,
+        rank: u32,
+        address: &Address,
+        may_hang_up: bool,
+    ) -> Result<Self, RpcError> {
         let clock = endpoint.env().clock();
         let connected = timeout(clock, clock.now() + STEP_MAX, endpoint.connect(address)).await;
         let peer = connected.map_err(|_| RpcError::TimedOut)??;
@@ -84,7 +98,7 @@ impl<'a, E: Env> Link<'a, E> {
         // The services share the connection. One that is merely busy stays.
         let is_idle = endpoint.has_credit(peer);
         let answer = endpoint.call(peer, &call, &[]).await;
-        if is_idle && !matches!(answer, Ok(_) | Err(RpcError::Refused { .. })) {
+        if may_hang_up && is_idle && !matches!(answer, Ok(_) | Err(RpcError::Refused { .. })) {
             endpoint.disconnect(peer);
         }
         answer.map(|_| Self { endpoint, peer, call, compared_bytes: 0 })
@@ -152,9 +166,8 @@ impl<'a, E: Env> Link<'a, E> {
     }
 
     fn random_bytes(&self, length: usize) -> Vec<u8> {
-        let (seed, mut bytes) = (self.endpoint.env().rng().next_u64(), vec![0; length]);
-        blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-        bytes
+        let rng = self.endpoint.env().rng();
+        std::iter::repeat_with(|| rng.next_u64().to_le_bytes()).flatten().take(length).collect()
     }
 
     fn now(&self) -> Time {
@@ -163,7 +176,7 @@ impl<'a, E: Env> Link<'a, E> {
 }
 
 /// Answers link tests on this xstream. An engine without a secret cannot tell engines from other callers, and answers all.
-pub(super) fn serve<E: Env>(endpoint: &Endpoint<E>, has_secret: bool) {
+pub fn serve<E: Env>(endpoint: &Endpoint<E>, has_secret: bool) {
     endpoint.register(Rc::new(Reflector { env: endpoint.env().clone(), has_secret }));
 }
 
