@@ -278,9 +278,11 @@ def test_only_fixed_moments_of_the_history_are_folders(scratch):
     scratch.do("echo more >>file")
     other = scratch.moment()
     scratch.do("echo more >>file")
+    # Without history a version begins with the present, and an idle target stops aggregating behind its last change.
+    newest = scratch.json("versions", "file")["versions"][0]["epoch"]
+    scratch.do("echo more >>file")
     scratch.home.engine.run("daos", "container", "set-prop", "tank", scratch.home.label, "--properties", "history:none")
     query = ("daos", "container", "query", "tank", scratch.home.label)
-    newest = scratch.json("versions", "file")["versions"][0]["epoch"]
     wait_until("the moment has expired", lambda: scratch.home.engine.json(*query)["space"]["oldest"] >= newest)
     assert scratch.refuses(f"cat {other}/file", ALICE, "Stale file handle")
     assert "history:none" in scratch.command("restore", "file", "--at", other.split("@")[1]).stdout

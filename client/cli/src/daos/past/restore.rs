@@ -339,8 +339,12 @@ impl Report {
 
     /// The plan is complete. Returns the bar of the run, unless that is a dry one.
     fn planned(&self, path: &[u8], epoch: Epoch, from: &str) -> Result<Option<Bar>, Failure> {
-        let Plan { steps: [(made, made_paths), (replaced, replaced_paths)], unprinted } = self.plan.take();
+        let Plan { steps: [(made, mut made_paths), (replaced, mut replaced_paths)], unprinted } =
+            self.plan.take();
         unprinted.map_or(Ok(()), Err)?;
+        // Folders are planned side by side, and end in any order.
+        made_paths.sort_unstable();
+        replaced_paths.sort_unstable();
         let mut response =
             json!({ "epoch": epoch, "dry_run": self.dry_run, "made": made, "replaced": replaced });
         set_names(&mut response, "made_paths", &made_paths);
