@@ -5,6 +5,7 @@ import json
 import os
 import socket
 import subprocess
+import sys
 import threading
 from contextlib import ExitStack, contextmanager
 from urllib.request import urlopen
@@ -73,7 +74,9 @@ def test_a_caller_of_a_shared_mount_is_named_and_stopped_alone(home):
                 return f"Job 4711 of user {ALICE}" in answer.read().decode()
 
         wait_until("the page names the job", on_the_page)
-        engine.run("dmg", "client", "evict", "--job", "4711", "--user", ALICE, "--dry-run")
+        dry = ("dmg", "client", "evict", "--job", "4711", "--user", ALICE, "--dry-run")
+        wait_until("a dry run finds the caller", lambda: engine.json(*dry)["has_busy_caller"])
+        assert "no client and no busy caller" in engine.run("dmg", "client", "evict", "--node", "typo", "--dry-run").stdout
         assert engine.json("dmg", "client", "blocks")["blocks"] == [] and failures() == 0
         evicted = engine.json("dmg", "client", "evict", "--job", "4711", "--user", ALICE)
         assert evicted["clients"] == []
@@ -121,6 +124,34 @@ def test_an_evicted_mount_loses_its_locks_and_stays_out_also_after_a_handover(ho
     assert client_of(first) == victim
 
 
+def test_a_block_of_root_loses_no_mapped_page_of_another_users_mount(engine, folder):
+    """The kernel stores such pages in the name of root."""
+    engine.run("dmg", "pool", "update-acl", "tank", "--entry", "A::EVERYONE@:r")
+    engine.run("daos", "container", "create", "tank", "hers", "--type", "POSIX")
+    engine.run("daos", "container", "update-acl", "tank", "hers", "--entry", "A::EVERYONE@:rwt")
+    powers = [f"--{kind}-caps=+sys_admin,+dac_override" for kind in ("inh", "ambient")]
+    as_alice = ["setpriv", f"--reuid={ALICE}", f"--regid={ALICE}", "--clear-groups", *powers]
+    program = """import mmap, sys, time
+with open(sys.argv[1], "w+b") as file:
+    file.truncate(1 << 20)
+    mapped = mmap.mmap(file.fileno(), 0)
+    for number in range(40):
+        mapped[:] = bytes([number]) * len(mapped)
+        mapped.flush()
+        time.sleep(0.1)
+"""
+    (point := folder / "hers").mkdir()
+    engine.run(*as_alice, "dfuse", "tank/hers", point)
+    try:
+        engine.run("dmg", "client", "evict", "--user", "0")
+        engine.run(*as_alice, sys.executable, "-c", program, point / "file")
+    finally:
+        engine.run("umount", "--lazy", point)
+    engine.run("dmg", "client", "unblock", "--user", "0")
+    engine.run("daos", "filesystem", "copy", "daos://tank/hers/file", folder / "stored")
+    assert (folder / "stored").read_bytes() == bytes([39]) * (1 << 20)
+
+
 def test_a_job_is_evicted_for_its_one_user(home, run_as):  # noqa: F811
     engine = home.engine
     engine.run("dmg", "pool", "update-acl", "tank", "--entry", "A::EVERYONE@:r")
@@ -134,6 +165,9 @@ def test_a_job_is_evicted_for_its_one_user(home, run_as):  # noqa: F811
     assert "has blocked job 7" in run_as(engine, 0, [], *listing, check=False, SLURM_JOB_ID="7").stderr
     run_as(engine, BOB, [], *listing, SLURM_JOB_ID="7")
     assert run_as(engine, BOB, [], "dmg", "client", "unblock", "--job", "7", check=False).returncode == 1
+    engine.run("dmg", "client", "evict", "--job", "7", "--for", "2h")
+    engine.run("dmg", "client", "evict", "--user", "0")
+    assert "user 0 is still blocked" in engine.run("dmg", "client", "unblock", "--job", "7").stdout
 
 
 def test_what_a_client_says_of_itself_stays_text(home):
@@ -225,6 +259,11 @@ def test_root_lists_and_backs_up_the_container_of_a_user(engine, folder, run_as)
     engine.run("daos", "container", "receive", "tank", "received", "--input", folder / "stream")
     for _ in range(2):
         as_admin("container", "mirror", "tank", "own", "--to", "tank/mirrored")
+        # She relies on the mirror's snapshot, so it is hers from now on.
+        newest = json.loads(run_as(engine, ALICE, [], "daos", "-j", "container", "list-snaps", "tank", "own").stdout)["response"]
+        shared = str(newest["snapshots"][-1]["epoch"])
+        run_as(engine, ALICE, [], "daos", "container", "create-snap", "tank", "own", "--epc", shared)
+        assert as_admin("container", "destroy-snap", "tank", "own", "--epc", shared, check=False).returncode == 1
     for copy in "received", "mirrored":
         engine.run("daos", "filesystem", "copy", f"daos://tank/{copy}/thesis", folder / copy)
         assert (folder / copy).read_bytes() == source.read_bytes()
@@ -233,6 +272,8 @@ def test_root_lists_and_backs_up_the_container_of_a_user(engine, folder, run_as)
         ["filesystem", "remove", "daos://tank/own/thesis"],
         ["container", "destroy-snap", "tank", "own", "--snap", "hers"],
         ["container", "rollback", "tank", "own", "--snap", "hers"],
+        ["container", "destroy", "tank", "own"],
+        ["container", "set-owner", "tank", "own", "--user", "0"],
         ["container", "update-acl", "tank", "own", "--entry", "A::EVERYONE@:r"],
     ):
         assert as_admin(*change, check=False).returncode == 1, change

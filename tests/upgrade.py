@@ -327,8 +327,8 @@ def upgrade(cluster: MixedCluster) -> None:
         save_checkpoints(old)
         assert new.json("daos", "container", "query", "tight", "job")["whole_from"] > 0, "large files do not go first"
         assert cluster.have_led == {"old", "new"}, f"only {cluster.have_led} engines have led beside the others"
-        clients = new.json("dmg", "client", "list")["clients"]
-        assert len(clients) >= len(writers) and all(one["process"] is None for one in clients), clients
+        listed = [one for one in new.json("dmg", "client", "list")["clients"] if one["containers"]]
+        assert len(listed) >= len(writers) and all(one["process"] is None for one in listed), listed
         assert all(hand_over()), "a mount was not handed over"
         check()
         holding.close()

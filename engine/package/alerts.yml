@@ -229,7 +229,7 @@ groups:
     for: 2m
     labels: { severity: page }
     annotations:
-      summary: 'The links of {{ $value }} engines are slow, or overloaded'
+      summary: 'The links of {{ $value }} engines are slow'
       description: dmg system check names them. All clients that use such an engine wait for it.
   - alert: DaosDriveSlow
     expr: sum by (job) (engine_system_findings{kind="slow_drive"}) > 0
@@ -238,6 +238,13 @@ groups:
     annotations:
       summary: '{{ $value }} drives are much slower than the others'
       description: dmg system check names them. All clients that use such a drive wait for it.
+  - alert: DaosOverloaded
+    expr: sum by (job) (engine_system_findings{kind="overloaded"}) > 0
+    for: 10m
+    labels: { severity: info }
+    annotations:
+      summary: '{{ $value }} links or drives are slow because of their load'
+      description: dmg system check names them, and dmg system top their load.
   - alert: DaosMetadataReplicaFails
     expr: sum by (job) (engine_system_findings{kind="metadata"}) > 0
     for: 5m

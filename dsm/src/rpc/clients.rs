@@ -261,7 +261,7 @@ pub fn version_of(selectors: &[Selector]) -> Option<u64> {
 
 /// What a blocked client is told.
 pub fn blocked(selector: &Selector) -> String {
-    format!("an administrator has blocked {selector}; dmg client blocks says until when")
+    format!("an administrator has blocked {selector}; she sees until when with dmg client blocks")
 }
 
 /// MANAGEMENT / CLIENT_EVICT. The reply is the number of connections that are refused already, and still have to be closed.

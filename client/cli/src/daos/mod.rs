@@ -47,12 +47,9 @@ pub fn main() -> ExitCode {
     }
     let json = arguments.system.json;
     if arguments.as_admin {
-        if matches!(arguments.command, Command::Container(ContainerCommand::Create { .. })) {
-            return finish(
-                "daos",
-                json,
-                Err(Failure::new(22, "--as-admin only reads, so it makes no container; leave it out")),
-            );
+        if !suits_backup(&arguments.command) {
+            let text = "--as-admin only reads and takes snapshots; leave it out for this command";
+            return finish("daos", json, Err(Failure::new(22, text)));
         }
         arguments.system.role = Role::Backup;
     }
@@ -88,6 +85,22 @@ pub fn main() -> ExitCode {
     let outcome =
         arguments.system.connect().and_then(|client| client.block_on(run(&client, arguments.command, json)));
     finish("daos", json, outcome)
+}
+
+/// Engines refuse changes through an administrator's container handle. These commands would change something without one.
+fn suits_backup(command: &Command) -> bool {
+    use ContainerCommand::{Create, Destroy, Past, SetOwner};
+    use ContainerPast::{Promote, Receive, Rollback};
+    !matches!(
+        command,
+        Command::Pool(PoolCommand::SetAttr { .. } | PoolCommand::DelAttr { .. })
+            | Command::Container(
+                Create { .. }
+                    | Destroy { .. }
+                    | SetOwner { .. }
+                    | Past(Rollback { .. } | Receive { .. } | Promote { .. })
+            )
+    )
 }
 
 async fn run(client: &Client, command: Command, json: bool) -> Result<Answer, Failure> {

@@ -40,7 +40,8 @@ pub enum ClientCommand {
     /// Close the handles of some clients, and keep them out for a time. Their locks end.
     ///
     /// Mounts with write-back get 10 s to store their changes. A mount for all users, or a gateway, stays, and refuses just those callers.
-    /// Only --user holds against a client that lies about itself, or says nothing.
+    /// Only --user holds against a client that lies about itself, or says nothing. A job's block holds for its one user.
+    /// A second eviction sets a new end. Ctrl-C cancels none; dmg client unblock does.
     #[command(
         after_help = "Examples:\n  dmg client evict --job 4711\n  dmg client evict --node node17 --for 10m\n  dmg client evict --user alice --dry-run"
     )]
@@ -60,6 +61,8 @@ pub enum ClientCommand {
     /// Who is kept out, and until when.
     Blocks,
     /// Let clients in again before their block ends.
+    ///
+    /// It ends the block of just what is given. If there is none, it ends all blocks that name it, such as those of a user's jobs.
     #[command(after_help = "Example: dmg client unblock --job 4711")]
     Unblock(Which),
 }
@@ -172,17 +175,28 @@ fn listed(connections: Vec<ClientConnection>) -> Answer {
             "handles": connections.iter().map(|connection| u64::from(connection.handles)).sum::<u64>(),
         }));
     }
-    let text = if clients.is_empty() { "no such client is connected".to_owned() } else { table(&rows) };
+    let text = if clients.is_empty() {
+        "no such client is connected; dmg system top shows the callers of mounts and gateways".to_owned()
+    } else {
+        table(&rows)
+    };
     Answer::new(json!({ "clients": response }), text)
 }
 
 /// The one user who has a job. Anybody can claim any job, so a block must not hit them all.
-async fn user_of(client: &Client, job: &Claim, connections: &[ClientConnection]) -> Result<u32, Failure> {
+async fn user_of(
+    client: &Client,
+    job: &Claim,
+    connections: &[ClientConnection],
+    blocks: &[Block],
+) -> Result<u32, Failure> {
     let busiest = client.system_top_by(TopBy::Job, &[]).await?;
     let callers = busiest.rows().into_iter().filter_map(|row| match &row.subject {
         Subject::Job(uid, Some(other)) if other == job => Some(*uid),
         _ => None,
     });
+    let blocked = blocks.iter().map(|block| &block.selector).filter(|other| other.job.as_ref() == Some(job));
+    let callers = callers.chain(blocked.filter_map(|other| other.uid));
     let users =
         BTreeSet::from_iter(connections.iter().map(|connection| connection.client.uid).chain(callers));
     match &Vec::from_iter(users)[..] {
@@ -197,19 +211,36 @@ async fn user_of(client: &Client, job: &Claim, connections: &[ClientConnection])
     }
 }
 
+/// Whether a mount or gateway reports such a caller as busy. `None`: that is not known.
+async fn has_busy_caller(client: &Client, selector: &Selector) -> Option<bool> {
+    let by = match (&selector.job, &selector.host) {
+        (Some(_), _) => TopBy::Job,
+        (None, Some(_)) => TopBy::Node,
+        (None, None) => TopBy::User,
+    };
+    let is_meant = |subject: &Subject| match subject {
+        Subject::Job(uid, job) => selector.uid == Some(*uid) && *job == selector.job,
+        Subject::Node(uid, host) => selector.uid.is_none_or(|given| given == *uid) && *host == selector.host,
+        other => selector.uid.is_some_and(|uid| *other == Subject::User(uid)),
+    };
+    let busiest = client.system_top_by(by, &[]).await.ok()?;
+    Some(busiest.reported.rows.iter().any(|row| is_meant(&row.subject)))
+}
+
 /// `terms` are the block's time, and whether it is immediate. Without them nothing is changed.
 async fn evict(
     client: &Client,
     mut selector: Selector,
     terms: Option<(Duration, bool)>,
 ) -> Result<Answer, Failure> {
-    let is_blocked = client.client_blocks().await?.iter().any(|block| block.selector == selector);
+    let blocks = client.client_blocks().await?;
+    let is_blocked = blocks.iter().any(|block| block.selector == selector);
     let mut connections = client.clients(&selector, None).await?;
     if selector.client.is_some() && connections.is_empty() && !is_blocked {
         return Err(Failure::new(2, format!("{selector} is not connected; dmg client list shows who is")));
     }
     if let (Some(job), None, None) = (&selector.job, selector.uid, selector.client) {
-        selector.uid = Some(user_of(client, job, &connections).await?);
+        selector.uid = Some(user_of(client, job, &connections, &blocks).await?);
         connections.retain(|connection| selector.selects(&connection.client));
     }
     let Answer { mut response, text } = listed(connections);
@@ -217,6 +248,17 @@ async fn evict(
     let mut text = if count == 0 { String::new() } else { text };
     let clients = format!("{count} client{}", if count == 1 { "" } else { "s" });
     response["selector"] = json!(selector);
+    if count == 0 && selector.client.is_none() {
+        let is_busy = has_busy_caller(client, &selector).await;
+        response["has_busy_caller"] = json!(is_busy);
+        text += &match is_busy {
+            Some(true) => {
+                format!("{selector} is a busy caller of a mount or gateway, and has no client of its own\n")
+            }
+            Some(false) => format!("no client and no busy caller matches {selector} now\n"),
+            None => String::new(),
+        };
+    }
     match terms {
         None => text += &format!("this would evict {clients}, and block {selector}; nothing was changed"),
         Some((time, is_immediate)) => {
@@ -265,6 +307,10 @@ async fn unblock(client: &Client, given: &Selector) -> Result<Answer, Failure> {
     for selector in &meant {
         client.client_unblock(selector).await?;
     }
-    let lines = Vec::from_iter(meant.iter().map(|selector| format!("{selector} is let in again")));
-    Ok(Answer::new(json!({ "unblocked": meant }), lines.join("\n")))
+    let overlaps = |other: &&Selector| meant.iter().any(|ended| ended.covers(other) || other.covers(ended));
+    let staying = Vec::from_iter(all.iter().filter(|other| !meant.contains(other)).filter(overlaps));
+    let ended = meant.iter().map(|selector| format!("the block of {selector} has ended"));
+    let lines =
+        Vec::from_iter(ended.chain(staying.iter().map(|selector| format!("{selector} is still blocked"))));
+    Ok(Answer::new(json!({ "unblocked": meant, "still_blocked": staying }), lines.join("\n")))
 }

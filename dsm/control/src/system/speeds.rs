@@ -159,7 +159,7 @@ fn suspects(speeds: &BTreeMap<Kind, Spread>) -> BTreeMap<Suspect, String> {
                     show_size(*bytes_per_second)
                 ),
                 false => format!(
-                    "{name} is slow: {compared}; {remedy}. dmg system drain --ranks {rank} moves its data away"
+                    "{name} is slow: {compared}; {remedy}. dmg system drain {rank} moves its data away"
                 ),
             };
             found.entry(suspect).or_insert(text);
