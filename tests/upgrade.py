@@ -347,7 +347,7 @@ def upgrade(cluster: MixedCluster) -> None:
         new.run("dmg", "client", "evict", "--user", 0)
         assert old.run("touch", point / "after", check=False).returncode, "an old mount has outlasted its eviction"
         new.run("dmg", "client", "unblock", "--user", 0)
-        (point / "before").unlink()
+        wait_until("the old mount works again", lambda: old.run("rm", point / "before", check=False).returncode == 0)
 
     for rank in RANKS:
         cluster.control("kill", rank)
