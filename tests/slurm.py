@@ -70,7 +70,7 @@ class Site:
 
     def install(self) -> None:
         built = programs()
-        self.head.run("cp", *(built / name for name in ("daos", "dfuse")), "/usr/local/bin")
+        self.head.run("cp", *(built / name for name in ("daos", "dmg", "dfuse")), "/usr/local/bin")
         self.head.run("cp", "-r", REPOSITORY / "engine/package/slurm", "/usr/local/slurm")
         (self.folder / "python").mkdir()
         lay_out_python_package(self.folder / "python")

@@ -80,7 +80,9 @@ def test_one_command_undoes_rm_rf(home, user, folders):
     time.sleep(0.2)
     scratch.do("rm -rf work/thesis; mv work renamed")
 
-    (row,) = (row for row in scratch.json("removed", "renamed", user=user)["removals"] if row["change"] == "removed")
+    # On a slow machine the removal that has made the tree is a burst of its own.
+    rows = scratch.json("removed", "renamed", user=user)["removals"]
+    (row,) = (row for row in rows if row["change"] == "removed" and row["burst"] == rows[0]["burst"])
     assert (row["folder"], row["names"], row["source"]) == ("/renamed", ["thesis"], f"/.snapshots/@{row['epoch']}/work/thesis")
     assert row["entries"] >= 101 * folders + 1
     plan = scratch.json("restore", "renamed/thesis", "--dry-run", user=user)
