@@ -11,6 +11,7 @@ cd / || exit 0
 # A failure would drain the node, and anything but numbers is not Slurm's.
 [[ ${SLURM_JOB_ID:-}:${SLURM_JOB_UID:-}:${SLURM_JOB_GID:-} =~ ^[0-9]+:[0-9]+:[0-9]+$ ]] || exit 0
 folder=/run/daos-jobs/$SLURM_JOB_ID
+export DAOS_JOBID=$SLURM_JOB_ID
 
 # The site's settings.
 DAOS_SLURM_OPTIONS=defaults DAOS_SLURM_TIMEOUT=60
