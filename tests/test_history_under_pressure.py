@@ -128,8 +128,9 @@ def test_a_file_without_its_data_gives_errors_and_no_snapshot(small):
     epoch = engine.json("daos", "filesystem", "versions", root / "small")["versions"][0]["epoch"]
     (root / "large").unlink()
     (root / "small").unlink()
-    list(checkpoints(root, 16))
-    wait_until("it is hollow", lambda: engine.json("daos", "container", "query", "tank", home.label)["whole_from"] > epoch)
+    # A checkpoint that lasts less than a tick is no history, so their number is not known.
+    query = ("daos", "container", "query", "tank", home.label)
+    assert any(engine.json(*query)["whole_from"] > epoch for _ in checkpoints(root, 100)), "it is not hollow"
     past = root / f".snapshots/@{epoch}"
     with open(past / "large", "rb") as file:
         assert os.fstat(file.fileno()).st_size == os.lseek(file.fileno(), 0, os.SEEK_HOLE) == len(WEIGHTS)
