@@ -11,7 +11,7 @@ pub struct Mounted {
     pub place: PathBuf,
     /// `POOL/CONTAINER`, as it was typed.
     pub container: String,
-    /// Who has mounted it.
+    /// The user of the mount.
     pub user: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Who the clients are, and the blocks that keep some of them out.
+//! The names of clients, and the blocks that keep some clients out.
 //!
 //! # Invariants
 //!

@@ -471,7 +471,7 @@ pub enum FilesystemCommand {
     },
     #[command(flatten)]
     Usage(super::mount_usage::MountUsage),
-    /// Who has locked a file: each lock with its client, node and process.
+    /// The locks of a file, each with its client, node and process.
     Locks {
         /// daos://POOL/CONT/PATH, or a path on a mount
         path: String,

@@ -58,7 +58,7 @@ pub enum ClientCommand {
         #[arg(long)]
         now: bool,
     },
-    /// Who is kept out, and until when.
+    /// The blocks, and when each ends.
     Blocks,
     /// Let clients in again before their block ends.
     ///

@@ -1,4 +1,4 @@
-//! Who has the handles: the list of clients, and the holders of a container's locks.
+//! The clients behind handles: the list of clients, and the holders of a container's locks.
 //!
 //! # Invariants
 //!

@@ -1,4 +1,4 @@
-//! Who and what loads one xstream, and the blocks that stop a client.
+//! The clients and objects that load one xstream, and the blocks that stop a client.
 //!
 //! ```text
 //! meters.rs   the work of each handle
