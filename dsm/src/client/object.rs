@@ -179,7 +179,7 @@ impl<E: Env> ObjectIo<E> {
         let encode = |body: &mut Vec<u8>, remote| {
             encode_update(body, at.object, epoch, flags, dkey, records, remote);
         };
-        self.exchange(at, procedure::UPDATE, bulk, &encode).await.1.map(drop)
+        self.exchange(&at, procedure::UPDATE, bulk, &encode).await.1.map(drop)
     }
 
     /// The data of an update, unless it fits into a message beside `overhead` bytes.
@@ -274,7 +274,7 @@ impl<E: Env> ObjectIo<E> {
             crate::rpc::object::set_remote(body, remote.unwrap_or_default());
         };
         let (buffer, result) = self
-            .exchange_after(Some(&spent), at, procedure::UPDATE, Some((buffer, Access::Read)), &encode)
+            .exchange_after(Some(&spent), &at, procedure::UPDATE, Some((buffer, Access::Read)), &encode)
             .await;
         (buffer.unwrap_or_else(|| IoBuffer::zeroed(0)), result.map(drop))
     }
@@ -302,7 +302,7 @@ impl<E: Env> ObjectIo<E> {
             let encode = |body: &mut Vec<u8>, remote| {
                 encode_fetch(body, at.object, epoch, dkey, round, remote);
             };
-            let (bulk, reply) = self.exchange(at, procedure::FETCH, bulk, &encode).await;
+            let (bulk, reply) = self.exchange(&at, procedure::FETCH, bulk, &encode).await;
             let fetched = Fetched::new(reply?, bulk, rooms, records.len())?;
             rooms = fetched.rooms_needed(records);
             if rooms.is_empty() {
@@ -374,7 +374,7 @@ impl<E: Env> ObjectIo<E> {
         };
         let inline = inline_allowed && self.fits_message(length + 256);
         let result = if inline {
-            self.exchange(at, procedure::FETCH, None, &encode).await.1
+            self.exchange(&at, procedure::FETCH, None, &encode).await.1
         } else {
             let request = self.container.caller().bulk_request(length);
             // Exposed memory is used from its beginning on, and only so much can be exposed.
@@ -392,7 +392,7 @@ impl<E: Env> ObjectIo<E> {
                 }
             };
             let (room, result) = self
-                .exchange_after(Some(&spent), at, procedure::FETCH, Some((room, Access::Write)), &encode)
+                .exchange_after(Some(&spent), &at, procedure::FETCH, Some((room, Access::Write)), &encode)
                 .await;
             buffer = around.join(room.unwrap_or_else(|| IoBuffer::zeroed(0)));
             result
@@ -427,7 +427,7 @@ impl<E: Env> ObjectIo<E> {
         let length = length.min(REQUEST_DATA_BYTES_MAX);
         let encode =
             |body: &mut Vec<u8>, _| encode_places_below(body, at.object, epoch, keys, offset, length);
-        let reply = self.exchange(at, procedure::FETCH, None, &encode).await.1?;
+        let reply = self.exchange(&at, procedure::FETCH, None, &encode).await.1?;
         fetched::places(&reply, offset, length)
     }
 
@@ -443,7 +443,7 @@ impl<E: Env> ObjectIo<E> {
         check_keys(dkey, records)?;
         self.check_held(epoch)?;
         let encode = |body: &mut Vec<u8>, _| encode_punch(body, at.object, epoch, flags, dkey, records);
-        self.exchange(at, procedure::PUNCH, None, &encode).await.1.map(drop)
+        self.exchange(&at, procedure::PUNCH, None, &encode).await.1.map(drop)
     }
 
     /// Makes several changes of a timed container, on any targets: all of them, or none. One target leads; it is best one
@@ -474,14 +474,14 @@ impl<E: Env> ObjectIo<E> {
             false => Some((IoBuffer::copy_of(&parts), Access::Read)),
         };
         let encode = |body: &mut Vec<u8>, remote| encode_transact(body, &parts, remote);
-        self.exchange(leader, procedure::TRANSACT, bulk, &encode).await.1.map(drop)
+        self.exchange(&leader, procedure::TRANSACT, bulk, &encode).await.1.map(drop)
     }
 
     /// Uses an object from now on, as the user of this number (random, not 0). Returns what others have noted about it: nothing,
     /// usually. Only in timed containers.
     pub async fn begin_use(&self, at: ObjectAddress, user: u64) -> Result<Vec<u8>, DsmError> {
         let encode = |body: &mut Vec<u8>, _| encode_use(body, UseOf { object: at.object, user });
-        Ok(self.exchange(at, procedure::BEGIN_USE, None, &encode).await.1?.body().to_vec())
+        Ok(self.exchange(&at, procedure::BEGIN_USE, None, &encode).await.1?.body().to_vec())
     }
 
     /// Uses some objects no more, all of which the target of `at` serves. Each comes with its user's number.
@@ -506,7 +506,7 @@ impl<E: Env> ObjectIo<E> {
                 });
             };
             // What one request could not tell the others can.
-            told = told.and(self.exchange(at, procedure::END_USE, None, &encode).await.1.map(drop));
+            told = told.and(self.exchange(&at, procedure::END_USE, None, &encode).await.1.map(drop));
         }
         told
     }
@@ -514,7 +514,7 @@ impl<E: Env> ObjectIo<E> {
     /// Sends a request to the gate of the vpool at `at`, and returns the reply. It may arrive more than once.
     pub async fn call_gate(&self, at: ObjectAddress, request: &[u8]) -> Result<Vec<u8>, DsmError> {
         let encode = |body: &mut Vec<u8>, _| body.extend_from_slice(request);
-        Ok(self.exchange(at, procedure::GATE, None, &encode).await.1?.body().to_vec())
+        Ok(self.exchange(&at, procedure::GATE, None, &encode).await.1?.body().to_vec())
     }
 
     /// Whether an object has anything visible at `epoch`, and how far the data of its array (with `document`: of the array
@@ -526,14 +526,14 @@ impl<E: Env> ObjectIo<E> {
         document: Option<(&[u8], &[u8])>,
     ) -> Result<QueryReply, DsmError> {
         let encode = |body: &mut Vec<u8>, _| encode_query(body, at.object, epoch, document);
-        let reply = self.exchange(at, procedure::QUERY, None, &encode).await.1?;
+        let reply = self.exchange(&at, procedure::QUERY, None, &encode).await.1?;
         Ok(QueryReply::parse(reply.body())?)
     }
 
     /// The epoch of a shard's newest change, but at most `epoch`; 0 if nothing is left of the shard.
     pub async fn newest_change(&self, at: ObjectAddress, epoch: Epoch) -> Result<Epoch, DsmError> {
         let encode = |body: &mut Vec<u8>, _| encode_flagged_query(body, at.object, epoch, flags::NEWEST);
-        let reply = self.exchange(at, procedure::QUERY, None, &encode).await.1?;
+        let reply = self.exchange(&at, procedure::QUERY, None, &encode).await.1?;
         Ok(Epoch(QueryReply::parse(reply.body())?.end()))
     }
 
@@ -553,7 +553,7 @@ impl<E: Env> ObjectIo<E> {
         let request = Enumerate { object, epoch, kind, entries_max, dkey: keys.0, akey: keys.1, anchor };
         let encode = |body: &mut Vec<u8>, _| encode_enumerate(body, &request);
         let (short, long);
-        let reply = match self.exchange(at, procedure::ENUMERATE, None, &encode).await.1 {
+        let reply = match self.exchange(&at, procedure::ENUMERATE, None, &encode).await.1 {
             Ok(reply) => {
                 short = reply;
                 short.body()

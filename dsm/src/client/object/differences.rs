@@ -29,7 +29,7 @@ impl<E: Env> ObjectIo<E> {
     ) -> Result<NamesPage, DsmError> {
         let request = encode(&NamesRequest { epochs, anchor });
         let encode = |body: &mut Vec<u8>, _| body.extend_from_slice(&request);
-        Ok(decode(self.exchange(at, procedure::CHANGED_NAMES, None, &encode).await.1?.body())?)
+        Ok(decode(self.exchange(&at, procedure::CHANGED_NAMES, None, &encode).await.1?.body())?)
     }
 
     /// The next records that differ between two epochs on the target of `at`. What is done is taken from `parts`. Values that are
@@ -49,7 +49,7 @@ impl<E: Env> ObjectIo<E> {
         let count = asked.len();
         let request = encode(&DifferencesRequest { epochs, among, value_bytes_max, parts: asked });
         let encode = |body: &mut Vec<u8>, _| body.extend_from_slice(&request);
-        let page: DifferencesPage = match self.exchange(at, procedure::DIFFERENCES, None, &encode).await.1 {
+        let page: DifferencesPage = match self.exchange(&at, procedure::DIFFERENCES, None, &encode).await.1 {
             Ok(reply) => decode(reply.body())?,
             Err(error) => {
                 decode(&Box::pin(self.list_in_pieces(at, procedure::DIFFERENCES, &encode, error)).await?)?

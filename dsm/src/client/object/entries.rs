@@ -58,7 +58,7 @@ impl<E: Env> ObjectIo<E> {
         }
         let until = self.env().clock().now() + PROMISE_TERM;
         let encode = |body: &mut Vec<u8>, _| encode_open(body, at.object, dkey, akeys, open);
-        let reply = self.exchange(at, procedure::OPEN, None, &encode).await.1?;
+        let reply = self.exchange(&at, procedure::OPEN, None, &encode).await.1?;
         let (fetched, Granted { used, is_promised }) = Granted::parse(reply.body())?;
         let values = (!fetched.is_empty()).then(|| values_of(fetched, akeys.len())).transpose()?;
         Ok(OpenedEntry { values, used, promised_until: is_promised.then_some(until) })

@@ -24,10 +24,12 @@ use crate::{
 
 impl<E: Env> ObjectIo<E> {
     /// Sends a request until it is answered, and lends `bulk` out for each attempt.
+    ///
+    /// An address by value can make the compiler copy the whole future twice. So these functions borrow it.
     #[inline]
     pub(super) fn exchange(
         &self,
-        at: ObjectAddress,
+        at: &ObjectAddress,
         procedure: u8,
         bulk: Option<(IoBuffer, Access)>,
         encode: &dyn Fn(&mut Vec<u8>, Option<RemoteBuffer>),
@@ -41,11 +43,12 @@ impl<E: Env> ObjectIo<E> {
     pub(super) async fn exchange_after(
         &self,
         spent: Option<&Duration>,
-        mut at: ObjectAddress,
+        at: &ObjectAddress,
         mut procedure: u8,
         mut bulk: Option<(IoBuffer, Access)>,
         encode: &dyn Fn(&mut Vec<u8>, Option<RemoteBuffer>),
     ) -> (Option<IoBuffer>, Result<Reply, DsmError>) {
+        let mut at = *at;
         if !self.is_mapped(at) {
             match self.learn_growth(at).await {
                 Ok(ordinal) => at.ordinal = ordinal,
@@ -103,7 +106,7 @@ impl<E: Env> ObjectIo<E> {
         let result = loop {
             let timing = (&patience, ordered.as_ref());
             let error =
-                match self.attempt((at, handle), procedure, &mut bulk, &encode, &mut body, timing).await {
+                match self.attempt((&at, &handle), procedure, &mut bulk, &encode, &mut body, timing).await {
                     Ok(reply) => break Ok(reply),
                     Err(error) => error,
                 };
@@ -175,7 +178,7 @@ impl<E: Env> ObjectIo<E> {
 
     pub(super) async fn attempt(
         &self,
-        (at, handle): (ObjectAddress, Uuid),
+        (at, handle): (&ObjectAddress, &Uuid),
         procedure: u8,
         bulk: &mut Option<(IoBuffer, Access)>,
         encode: &impl Fn(&mut Vec<u8>, Option<RemoteBuffer>),
@@ -189,7 +192,7 @@ impl<E: Env> ObjectIo<E> {
             rank,
             target,
             map_version: at.map_version,
-            handle,
+            handle: *handle,
             flags: 0,
             timeout: patience.attempt(),
         };

@@ -101,6 +101,6 @@ impl<E: Env> ObjectIo<E> {
             Some(remote) => body.extend([remote.as_bytes(), &transit::checksum(&request)].concat()),
             None => body.extend_from_slice(&request),
         };
-        Ok(control::decode(self.exchange(at, procedure, bulk, &encode).await.1?.body())?)
+        Ok(control::decode(self.exchange(&at, procedure, bulk, &encode).await.1?.body())?)
     }
 }

@@ -82,7 +82,7 @@ impl<E: Env> ObjectIo<E> {
         let (mut bulk, patience) = (Some((data, Access::Read)), self.container.caller().patience());
         let timing = (&patience, None);
         self.attempt(
-            (at, self.handle_for(true)),
+            (&at, &self.handle_for(true)),
             procedure::STAGE,
             &mut bulk,
             &encode(&body, length),
@@ -106,7 +106,7 @@ impl<E: Env> ObjectIo<E> {
                 (self.container.caller().patience(), |out: &mut Vec<u8>, _| out.extend(ticket));
             let reply = self
                 .attempt(
-                    (at, self.handle_for(true)),
+                    (&at, &self.handle_for(true)),
                     procedure::AWAIT_SEALED,
                     &mut None,
                     &encode,
@@ -141,7 +141,7 @@ impl<E: Env> ObjectIo<E> {
         }
         let encode = encode(&body, data.len());
         let (data, result) =
-            self.exchange(at, procedure::UPDATE_IF_STAGED, Some((data, Access::Read)), &encode).await;
+            self.exchange(&at, procedure::UPDATE_IF_STAGED, Some((data, Access::Read)), &encode).await;
         (data.unwrap_or_else(|| IoBuffer::zeroed(0)), result.map(drop))
     }
 }

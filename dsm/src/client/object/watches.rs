@@ -41,7 +41,7 @@ impl<E: Env> ObjectIo<E> {
     pub async fn begin_watch(&self, at: ObjectAddress, watched: &Watched) -> Result<u64, DsmError> {
         check_keys(watched.key().unwrap_or_default(), &[])?;
         let encode = |body: &mut Vec<u8>, _| encode_watch(body, at.object, watched);
-        let reply = self.exchange(at, procedure::WATCH, None, &encode).await.1?;
+        let reply = self.exchange(&at, procedure::WATCH, None, &encode).await.1?;
         Ok(u64::from_le_bytes(reply.body().try_into().map_err(|_| Malformed("no stamp"))?))
     }
 
@@ -51,7 +51,7 @@ impl<E: Env> ObjectIo<E> {
         for stamps in stamps.chunks(fitting.min(WATCHES_AT_ONCE)) {
             let encode =
                 |body: &mut Vec<u8>, _| body.extend(stamps.iter().flat_map(|stamp| stamp.to_le_bytes()));
-            self.exchange(at, procedure::CHECK_WATCHES, None, &encode).await.1?;
+            self.exchange(&at, procedure::CHECK_WATCHES, None, &encode).await.1?;
         }
         Ok(())
     }
@@ -75,6 +75,6 @@ impl<E: Env> ObjectIo<E> {
             encode_update(body, at.object, EPOCH_NOW, flags::LAST_WINS, dkey, records, remote);
             watch.add_to(body, 0);
         };
-        self.exchange(at, procedure::UPDATE, bulk, &encode).await.1.map(drop)
+        self.exchange(&at, procedure::UPDATE, bulk, &encode).await.1.map(drop)
     }
 }

@@ -21,6 +21,6 @@ impl<E: Env> ObjectIo<E> {
     ) -> Result<(QueryReply, u64), DsmError> {
         let flags = flags::TIME | if with_width { flags::WIDTH } else { 0 };
         let encode = |body: &mut Vec<u8>, _| encode_flagged_query(body, at.object, epoch, flags);
-        Ok(QueryReply::parse_with_time(self.exchange(at, procedure::QUERY, None, &encode).await.1?.body())?)
+        Ok(QueryReply::parse_with_time(self.exchange(&at, procedure::QUERY, None, &encode).await.1?.body())?)
     }
 }
