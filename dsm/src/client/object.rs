@@ -29,6 +29,7 @@ mod entries;
 mod exchange;
 mod fetched;
 mod growth;
+mod keys;
 mod lapses;
 mod limits;
 mod offload;

@@ -22,6 +22,7 @@ pub mod gather;
 pub mod handles;
 pub mod history;
 pub mod hosting;
+pub mod keys;
 mod kind;
 pub mod long;
 pub mod machines;
@@ -340,6 +341,8 @@ pub mod object_procedure {
     pub const UPDATE_IF_STAGED: u8 = 21;
     /// A mount or gateway [tells](super::top::Report) for whom it works, and hears which of these callers are blocked.
     pub const REPORT: u8 = 22;
+    /// [Read](super::keys) the same akeys below many dkeys.
+    pub const FETCH_KEYS: u8 = 23;
 
     /// In a reply to [`STAGE`]: any connection of the handle can use the data, and by [`UPDATE_IF_STAGED`].
     pub const STAGED_FOR_HANDLE: &[u8] = &[1];

@@ -375,6 +375,16 @@ impl<E: Env> TargetObjects for Container<E> {
             .collect())
     }
 
+    async fn fetch_keys(
+        &self,
+        at: ObjectAddress,
+        epoch: Epoch,
+        dkeys: &[&[u8]],
+        akeys: &[&[u8]],
+    ) -> Result<Vec<Option<super::targets::Values>>, DsrError> {
+        Ok(self.objects.fetch_keys(at, epoch, dkeys, akeys).await?)
+    }
+
     async fn put_bytes(
         &self,
         at: ObjectAddress,

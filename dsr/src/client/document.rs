@@ -1,11 +1,13 @@
 //! Document objects.
 
+use std::collections::BTreeMap;
+
 use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_xstream::boxed;
 
 use super::{
     Anchor, Change, Condition, DsrError, Fetched, Listing, ObjectAddress, Page, Punch, Record, Step,
-    TargetObjects, object::Object,
+    TargetObjects, all, object::Object, targets::Values,
 };
 
 pub(super) mod ordered;
@@ -50,6 +52,35 @@ impl<T: TargetObjects> Document<T> {
         self.0
             .repeat(async || self.0.targets().fetch(self.shard(dkey)?, epoch, Some(dkey), akeys).await)
             .await
+    }
+
+    /// Reads the same short akeys below many dkeys, with few requests. `None`: that dkey has to be [fetched](Self::fetch).
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn fetch_keys(
+        &self,
+        epoch: Epoch,
+        dkeys: &[&[u8]],
+        akeys: &[&[u8]],
+    ) -> Result<Vec<Option<Values>>, DsrError> {
+        let mut by_shard = BTreeMap::<u32, (Vec<usize>, Vec<&[u8]>)>::new();
+        for (index, dkey) in dkeys.iter().enumerate() {
+            by_shard.entry(self.0.striping().shard_of_key(dkey)).or_default().extend([(index, *dkey)]);
+        }
+        let fetch = async |shard: &u32| {
+            let dkeys = &by_shard[shard].1;
+            self.0
+                .repeat(async || {
+                    self.0.targets().fetch_keys(self.0.shard(*shard)?, epoch, dkeys, akeys).await
+                })
+                .await
+        };
+        let mut found = vec![None; dkeys.len()];
+        for ((indices, _), fetched) in by_shard.values().zip(all(by_shard.keys().map(fetch).collect()).await)
+        {
+            indices.iter().zip(fetched?).for_each(|(index, values)| found[*index] = values);
+        }
+        Ok(found)
     }
 
     /// Removes akeys of one dkey.

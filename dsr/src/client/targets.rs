@@ -229,6 +229,9 @@ pub trait ContainerEpochs: Clone + 'static {
     fn closed(&self, handles: &[u128]) -> impl Future<Output = Result<Vec<u128>, DsrError>>;
 }
 
+/// For each akey of a dkey its value, if it has one.
+pub type Values = Vec<Option<Vec<u8>>>;
+
 /// Objects of single targets, as DSM's client half serves them through an open container handle.
 ///
 /// Every call repeats its request until the target answers or the pool map drops it.
@@ -304,6 +307,17 @@ pub trait TargetObjects: Clone + 'static {
         dkey: Option<&[u8]>,
         keys: &[&[u8]],
     ) -> impl Future<Output = Result<Vec<Fetched>, DsrError>>;
+
+    /// Reads the same akeys below dkeys of one shard, with few requests. `None`: that dkey has to be [fetched](Self::fetch).
+    fn fetch_keys(
+        &self,
+        _at: ObjectAddress,
+        _epoch: Epoch,
+        dkeys: &[&[u8]],
+        _akeys: &[&[u8]],
+    ) -> impl Future<Output = Result<Vec<Option<Values>>, DsrError>> {
+        std::future::ready(Ok(vec![None; dkeys.len()]))
+    }
 
     /// Writes one value of a KV. The real targets read a large one from the caller's memory.
     fn put_bytes(

@@ -229,6 +229,7 @@ fn data_kib<E: Env>(handle: &Handle<E>, procedure: u8, body: &[u8]) -> u32 {
         procedures::FETCH => parse(Procedure::Fetch, body).as_ref().map(bytes_to_load),
         procedures::TRANSACT => Transact::parse(body).ok().map(|transact| transact.length as u64),
         procedures::ENUMERATE
+        | procedures::FETCH_KEYS
         | procedures::LIST_PIECE
         | procedures::LIST_PIECE_BULK
         | procedures::CHANGED_NAMES

@@ -17,7 +17,7 @@ use daos_dsm::rpc::{
     target::{Advice, Question},
 };
 use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
-use daos_types::{ObjectId, ObjectType};
+use daos_types::{Epoch, ObjectId, ObjectType};
 use daos_vos::{Container, Error, Pool};
 use daos_xstream::{
     Clock, Env,
@@ -28,7 +28,9 @@ use daos_xstream::{
 use uuid::Uuid;
 
 use crate::{
-    Handle, Target, misunderstood, own_object, own_values, put_own,
+    Handle, Target, misunderstood,
+    object::settling::Part,
+    own_object, own_values, put_own,
     transaction::{Phase, Transactions},
     vpool_table::VpoolTable,
 };
@@ -37,6 +39,9 @@ use crate::{
 const CALLER_CHECK: Duration = Duration::from_millis(250);
 /// How long a snapshot waits for a gate before its client has to ask again.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
+
+/// No engine gives a change an epoch that lies so many milliseconds before that of another engine's present.
+const PAST_MS: u64 = 1000;
 
 /// A read or a change of a document in a timed container.
 #[derive(Clone, Copy, Debug)]
@@ -164,6 +169,28 @@ impl<E: Env> GateHost<E> {
             !own.holds.are_none() && own.holds.is_held(&(container, object, dkey.map(<[u8]>::to_vec)))
         };
         self.transactions.upgrade().is_none_or(is_held)
+    }
+
+    /// The version of this vpool's shard of a document: the epoch of its newest change. Each later change raises it.
+    ///
+    /// `None` if that is not certain. A change could get the same epoch, a transaction an earlier one, or a crash could take it back.
+    pub async fn version(&self, container: Uuid, object: ObjectId) -> Option<Epoch> {
+        let target = self.target().ok()?;
+        let vpool = target.pools.vpool(self.pool).ok()?;
+        let look = || {
+            let newest = vpool.container_open(container)?.newest_change(object)?;
+            let is_past = target.shared.epoch_now().is_ok_and(|now| now.0.saturating_sub(newest.0) > PAST_MS);
+            let unsettled = target
+                .pools
+                .open
+                .borrow()
+                .get(&self.pool)
+                .map(|own| own.settling.newest(container, object, Part::Object));
+            let is_stored = unsettled.is_some_and(|sealed| vpool.is_persisted(sealed));
+            let is_certain = is_past && is_stored && !self.is_held(container, object, None);
+            Ok::<_, Error>((is_certain && newest > Epoch::ZERO).then_some(newest))
+        };
+        vpool.paged(look).await.ok()?
     }
 
     /// Does `work`, but drops it when the vpool closes.

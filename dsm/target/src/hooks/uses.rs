@@ -70,7 +70,7 @@ pub trait UseTable {
     fn serve(self: Rc<Self>, pool: Uuid);
 
     /// Records of a document are read in this step.
-    fn before_read(&self, container: Uuid, request: &ObjectRequest<'_>);
+    fn before_read(&self, container: Uuid, document: ObjectId, dkey: &[u8]);
 }
 
 /// Room for notes, until this is dropped.

@@ -78,6 +78,7 @@ impl<E: Env> Service<E> for Router<E> {
             (object_procedure::OPEN, "open"),
             (object_procedure::UPDATE_IF_STAGED, "update_if_staged"),
             (object_procedure::REPORT, "report"),
+            (object_procedure::FETCH_KEYS, "fetch_keys"),
         ]
     }
 

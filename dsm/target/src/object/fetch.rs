@@ -231,7 +231,7 @@ fn epoch_of<E: Env>(container: &Container<E>, request: &ObjectRequest<'_>) -> Ep
 
 /// Fetches a single value. An akey that holds an array has none.
 #[inline]
-fn fetch_value<E: Env, R>(
+pub(super) fn fetch_value<E: Env, R>(
     container: &Container<E>,
     wanted: &FetchRequest<'_>,
     epoch: Epoch,

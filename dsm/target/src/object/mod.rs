@@ -45,6 +45,7 @@ mod differences;
 mod enumerate;
 mod fetch;
 pub mod in_use;
+mod keys;
 mod lists;
 mod opening;
 mod pieces;
@@ -176,6 +177,7 @@ impl<E: Env> ObjectService<E> {
             object_procedure::LONG_READ => return self.long_read(handle, body, responder),
             object_procedure::TRANSACT => return self.transact(handle, body, responder),
             object_procedure::OPEN => return self.open(handle, body, responder),
+            object_procedure::FETCH_KEYS => return self.fetch_keys(handle, body, responder),
             object_procedure::GATE => return self.call_gate(handle, body, responder),
             object_procedure::REPORT => return self.take_report(handle, body, responder),
             object_procedure::BEGIN_USE | object_procedure::END_USE => {

@@ -43,7 +43,7 @@ impl<E: Env> Reading<E> {
         if object.object_type() == daos_types::ObjectType::Document
             && let Some(table) = handle.table.upgrade()
         {
-            table.before_read(container, request);
+            table.before_read(container, object, request.dkey());
         }
         let newest = || {
             let of_key = |key| handle.settling.newest(container, object, Part::Key(key));

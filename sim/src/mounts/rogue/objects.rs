@@ -1,7 +1,9 @@
 //! Made-up bodies of the object procedures. They have a fixed layout, so their types say too little.
 
 use daos_dsm::rpc::{
+    control::encode,
     history::DifferencesRequest,
+    keys::KeysRequest,
     object::{
         EPOCH_NOW, Enumerate, EnumerateKind, HEADER_BYTES, Note, Open, Procedure, REQUEST_DATA_BYTES_MAX,
         ReadRecord, UpdateRecord, UseOf, Watched, anchor_after, encode_enumerate, encode_fetch,
@@ -382,6 +384,16 @@ fn stamp(memory: &Memory) -> [u8; 8] {
 
 pub(super) fn stamps(draft: &mut Draft<'_>) -> Vec<u8> {
     (0..draft.memory.length()).flat_map(|_| stamp(draft.memory)).collect()
+}
+
+pub(super) fn keys(draft: &mut Draft<'_>) -> Vec<u8> {
+    let memory = draft.memory;
+    if memory.one_in(4) {
+        return any::<KeysRequest>(draft);
+    }
+    let dkeys = (0..=memory.below(40)).map(|_| memory.key()).collect();
+    let akeys = vec![akey::ATTRIBUTES.to_vec(), akey::DATA.to_vec()];
+    encode(&KeysRequest { object: memory.object(), epoch: Epoch::MAX, akeys, dkeys })
 }
 
 pub(super) fn piece(draft: &mut Draft<'_>) -> Vec<u8> {

@@ -245,6 +245,7 @@ pub(super) const PROCEDURES: &[Procedure] = procedures! {
         object::DIFFERENCES => any::<DifferencesRequest>,
         object::LIST_PIECE => objects::piece,
         object::LIST_PIECE_BULK => objects::piece_by_bulk,
+        object::FETCH_KEYS => objects::keys,
         object::REPORT => any::<Report>,
         object::LONG_READ => objects::long_read,
     }
