@@ -35,7 +35,7 @@ pub fn stack<E: Env>() {
             steps_to_write steps_to_write_narrow versions width write_in_order write_ordered;
         dsr::ChangeList<E>: next;
         dsr::Container<E>: allocate_numbers has_patch last_change learn_room newest_change punches;
-        dsr::Document<Objects<E>>: change_if list_akeys list_dkeys list_shard outermost punch record_map
+        dsr::Document<Objects<E>>: change_if fetch_keys list_akeys list_dkeys list_shard outermost punch record_map
             record_size remove remove_dkey rewrite shards_and_place_of;
         dsr::Kv<Objects<E>>: list punch put_all remove shards swap version;
         dsr::ObjectList<Objects<E>>: next rest;
@@ -55,7 +55,7 @@ pub fn stack<E: Env>() {
             create_filled draft edit make_files_dynamic open_and_peek open_with publish scan write_file;
         fs::Fs<Objects<E>>: inode_of_object locks_of lost_version newest_versions paths_of_objects removals subfolders;
         fs::Fs<Objects<E>>: account counted_at distrust_sums folder_usage path_of_account quotas quotas_of
-            folders_of_linked set_limits stop_accounting;
+            bequeath_locks inherit_locks folders_of_linked set_limits stop_accounting;
         fs::accounting::Watch<E>: renew;
         fs::scan::Purge<E>: remove;
         fs::scan::Scan<E>: next;
@@ -63,7 +63,7 @@ pub fn stack<E: Env>() {
         history::PathChanges<E>: next;
         fs::mount::Mount<E>: append change close create create_unnamed end flush link list lock lookup make
             open punch read rename rmdir seek stat store_all sync sync_all test_lock unlink unlock write
-            write_bytes xattrs lock_for_one_mount prepare_write;
+            write_bytes xattrs lock_for_one_mount prepare_write preload hold reopen;
         Client<E>: pool_connect pool_redundancy system_call_to;
         Pool<E>: container_create container_create_posix_with container_open container_promote
             vpools_per_target;

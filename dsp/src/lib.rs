@@ -64,6 +64,8 @@ pub use format::{
 };
 pub use fs::{Fs, Options, Store, opening::OpenFlags};
 #[doc(hidden)]
+pub use timed::lock_heirs::{LockSet, UNBEQUEATHED_LOCKS};
+#[doc(hidden)]
 pub use timed::{appends::BLIND_APPEND, cuts::UNSIZED_CUT, edits::BLIND_EDIT};
 #[doc(hidden)]
 pub use timed::{closing::KEPT_MARK, opening::OVERSTAYED_PROMISE, sizes::UNNOTICED_CUT};

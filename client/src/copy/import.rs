@@ -181,15 +181,15 @@ pub(super) async fn put_file<E: Env, T: Store>(
     let file = file.map_err(failed)?;
     let object = file.object();
     let finish = async {
-        if !is_whole {
-            if !rest(&file).await? {
-                return Ok(false);
-            }
-            if is_seen {
-                file.apply(&times_of(original)).await.map_err(failed)?;
-            }
+        if !is_whole && !rest(&file).await? {
+            return Ok(false);
         }
-        file.close().await.map_err(failed)?;
+        let closed = if is_seen && !is_whole {
+            file.close_with(&times_of(original)).await
+        } else {
+            file.close().await
+        };
+        closed.map_err(failed)?;
         if let Some(beside) = &beside {
             job.fs.rename_between((parent, beside), (parent, name), "/", true).await.map_err(failed)?;
         }

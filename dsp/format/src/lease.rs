@@ -9,7 +9,9 @@ pub const TERM: Duration = Duration::from_millis(1500);
 /// How long the service keeps a poll waiting if it has nothing to recall.
 pub const POLL: Duration = Duration::from_millis(400);
 /// Leases of one mount. The service allows as many in each vpool.
-pub const LEASES_MAX: usize = 16_384;
+pub const LEASES_MAX: usize = 65_536;
+/// Leases that one request puts aside.
+pub const PUT_ASIDE_MAX: usize = 256;
 
 /// What a lease allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -64,6 +66,13 @@ pub enum Verb {
     },
     /// Ends the session, which has no leases.
     Close,
+    /// Releases leases whose holder keeps what it has cached. The reply has their [versions](Reply::Versions).
+    PutAside(Vec<u64>),
+    /// Like `Acquire`, and asks whether the document still has this version.
+    Resume {
+        claim: Claim,
+        version: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,4 +93,10 @@ pub enum Reply {
     },
     /// The session has ended, with all its leases.
     Unknown,
+    /// For each lease the version of its document at its end, if a later change is sure to give another one.
+    Versions(Vec<Option<u64>>),
+    /// The lease is granted, and nobody has changed its document since that version.
+    Resumed {
+        opening: u64,
+    },
 }

@@ -191,7 +191,12 @@ async fn make_file<T: Store>(
     let in_use = (uses && shared.tells_uses()).then(|| shared.uses.use_of(inode.object));
     shared.uses.end_uses_soon();
     let at = insert(directory, name, &inode, (first, &xattrs), (free, in_use.as_deref())).await?;
-    Ok((File::made_with(shared, at, (&inode, &beside(&inode, first, &xattrs)), in_use)?, inode))
+    let file = File::made_with(shared, at, (&inode, &beside(&inode, first, &xattrs)), in_use)?;
+    if inode.is_being_written() {
+        file.0.dense_until.set(length);
+        file.0.made_at.set(inode.changed);
+    }
+    Ok((file, inode))
 }
 
 /// The same with the object ID of an earlier call, if one is given.

@@ -22,6 +22,7 @@ use crate::{
 };
 
 pub(crate) mod attributes;
+mod entries;
 pub(crate) mod entry;
 pub(crate) mod making;
 pub(crate) mod opened;
@@ -288,7 +289,7 @@ impl<T: Store> Directory<T> {
         Ok(page)
     }
 
-    /// Lists entries with their attributes, which takes a request for each, all at once.
+    /// Lists entries with their attributes, about a hundred in one request. A folder, and a file that is being written, take more.
     #[boxed]
     pub async fn list_with_attributes(
         &self,
@@ -296,8 +297,15 @@ impl<T: Store> Directory<T> {
         entries_max: u32,
     ) -> Result<Page<Entry>, FsError> {
         let page = self.list(anchor, entries_max).await?;
-        let inodes = page.items.iter().map(async |name| in_namespace!(self.shared, listed(self, name).await));
-        let inodes = join_all(inodes).await;
+        let names = Vec::from_iter(page.items.iter().map(Vec::as_slice));
+        let entries = self.entries_of(&names, akeys_without_data()).await?;
+        let read = self.shared.inodes_of(entries, akeys_without_data()).await?;
+        let complete = async |(name, read): (&Vec<u8>, Option<entry::Read<T>>)| match read {
+            Some(read) if self.shared.is_timed() => stat::with_own_times(self, read.inode).await.map(Some),
+            Some(read) => Ok(Some(read.inode)),
+            None => in_namespace!(self.shared, listed(self, name).await),
+        };
+        let inodes = join_all(page.items.iter().zip(read).map(complete)).await;
         let mut items = Vec::with_capacity(page.items.len());
         for (name, inode) in page.items.into_iter().zip(inodes) {
             // A name that was removed meanwhile is none.

@@ -76,8 +76,10 @@ pub(crate) struct OpenFile<T> {
     marking: Rc<Semaphore>,
     /// The last change that the entry was seen to have.
     changed: Cell<u64>,
-    /// For a sole writer: the file has no hole before this offset. 0 if its holes are not known.
+    /// For a sole writer or maker: the file has no hole before this offset. 0 if its holes are not known.
     pub(crate) dense_until: Cell<u64>,
+    /// The time of change with which this handle has made the file, or 0. While the entry has it, nobody has made a hole.
+    pub(crate) made_at: Cell<u64>,
     /// See [`File::size_seen`].
     pub(crate) size_seen: Cell<u64>,
     is_regular: bool,
@@ -331,8 +333,17 @@ impl<T: Store> File<T> {
         let (data, result) = file.array().write(ticket.epoch(), offset, data).await;
         if result.is_ok() {
             write.end(Event::Wrote(if data.is_empty() { 0 } else { offset + data.len() as u64 }));
+            file.note_filled(offset..offset + data.len() as u64);
         }
         (data, result.map_err(FsError::from))
+    }
+
+    /// Closes the file, and changes its attributes once its size is stored.
+    #[boxed]
+    pub async fn close_with(self, changes: &Changes) -> Result<(), FsError> {
+        self.0.store_size(Rc::strong_count(&self.0) == 1).await?;
+        self.apply(changes).await?;
+        self.close().await
     }
 
     /// Stores the size that the file has reached, so that others see it without asking the array.
@@ -428,6 +439,7 @@ impl<T: Store> OpenFile<T> {
             marking: Semaphore::new(1),
             changed: Cell::new(changed),
             dense_until: Cell::new(0),
+            made_at: Cell::new(0),
             size_seen: Cell::new(0),
             is_regular: true,
             version: shared.version_of(changed, false),

@@ -58,11 +58,14 @@ impl<T: Store> OpenFile<T> {
         if written > 0 {
             self.end.set(self.end.get().max(offset + written as u64));
             self.size_seen.update(|seen| seen.max(offset + written as u64));
-            self.dense_until
-                .update(|until| if offset <= until { until.max(offset + written as u64) } else { until });
+            self.note_filled(offset..offset + written as u64);
             self.written_at.set(self.now());
         }
         (data, written, result.map_err(FsError::from))
+    }
+
+    pub(crate) fn note_filled(&self, range: std::ops::Range<u64>) {
+        self.dense_until.update(|until| if range.start <= until { until.max(range.end) } else { until });
     }
 
     /// Begins a write that may reach the array, and sees to it that the entry has the mark.

@@ -28,8 +28,10 @@ use super::{
     wire::{Reply, Request, TERM, Verb},
 };
 
-/// A lease that was not used for so long is given back, and a session without leases ends.
+/// A lease that was not used for so long is put aside, and a session without leases ends.
 const IDLE_MAX: Duration = Duration::from_secs(5);
+/// The same for a read lease while its session uses others, and so polls in any case.
+const IDLE_BESIDE_OTHERS_MAX: Duration = Duration::from_secs(60);
 /// The pause before a request is sent again whose call has failed.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Claims in one request. With the longest names they fit into a message of every fabric.
@@ -77,6 +79,18 @@ impl Session {
 
     fn all(&self) -> Vec<Rc<Lease>> {
         self.leases.borrow().values().cloned().collect()
+    }
+
+    /// The leases that are to be put aside.
+    fn idle(&self, now: Time) -> Vec<Rc<Lease>> {
+        let (leases, idle_for) = (self.leases.borrow(), |lease: &Lease| now.since(lease.used.get()));
+        let is_busy = leases.values().any(|lease| idle_for(lease) < IDLE_MAX);
+        let is_idle = |lease: &&Rc<Lease>| {
+            let limit =
+                if is_busy && lease.mode.get() == Mode::Read { IDLE_BESIDE_OTHERS_MAX } else { IDLE_MAX };
+            lease.state.get() == State::Held && !lease.is_asked.get() && idle_for(lease) >= limit
+        };
+        leases.values().filter(is_idle).cloned().collect()
     }
 }
 
@@ -164,11 +178,9 @@ impl<E: Env> Leases<E> {
                 _ => self.pause().await,
             }
             let now = self.now();
-            for lease in session.all() {
+            if !session.leases.borrow().is_empty() {
                 busy = now;
-                if now.since(lease.used.get()) >= IDLE_MAX && !lease.is_asked.get() {
-                    self.give_back(session, &lease, false);
-                }
+                self.put_aside(session, session.idle(now));
             }
             if now.since(busy) >= IDLE_MAX {
                 self.close(session).await;
@@ -178,6 +190,7 @@ impl<E: Env> Leases<E> {
 
     fn hear_recall(self: &Rc<Self>, session: &Rc<Session>, id: u64) {
         let known = session.leases.borrow().get(&id).cloned();
+        known.iter().for_each(|lease| lease.is_wanted.set(true));
         match known {
             Some(lease) if lease.state.get() < State::Releasing => self.give_back(session, &lease, true),
             // Its release may have overtaken its reclaim.

@@ -8,8 +8,8 @@ use daos_xstream::{Clock, Env, Time, both, boxed};
 
 use super::{
     Inner, Mount, Node, Seen,
-    lookup::Known,
-    node::{Cached, Contents, Estimate, Own},
+    lookup::{Extent, Known},
+    node::{Cached, Contents, Estimate, Own, Spread},
     room::{Way, room_beside_inode},
     storing::Reach,
 };
@@ -25,7 +25,7 @@ use crate::{
     timed::{attributes, sizes::StoredSize},
 };
 
-/// How long the times and links of a folder that has spread are believed. They cost requests to all its parts.
+/// How long the times and links of a spread folder are believed without leases. They cost requests to all its parts.
 const SPREAD_BELIEVED: Duration = Duration::from_millis(500);
 /// How long the estimated stored bytes of a file are believed while it only grows.
 const ESTIMATE_BELIEVED: Duration = Duration::from_secs(1);
@@ -103,7 +103,9 @@ impl<E: Env> Inner<E> {
         self.store(node, Reach::Final).await;
         let used = self.young.begin_use(node).await;
         let is_exact = |cached: &Cached| {
-            cached.lease.allows(Mode::Read, self.now()) && cached.stored.as_ref() == Some(&cached.now)
+            !cached.is_partial
+                && cached.lease.allows(Mode::Read, self.now())
+                && cached.stored.as_ref() == Some(&cached.now)
         };
         through.before = node.0.cached.take().filter(is_exact).map(|cached| (cached.now, cached.lease));
         node.0.folder.iter().for_each(|folder| drop(folder.own.take()));
@@ -170,7 +172,7 @@ impl<E: Env> Inner<E> {
         };
         let is_same = is_there && node.0.changed_at.get() < stamp && !self.unstored.is_inode_dirty(node);
         let passes = |cached: &mut Cached| {
-            let is_covered = is_same && cached.lease.is_held_since(stamp);
+            let is_covered = is_same && !cached.is_partial && cached.lease.is_held_since(stamp);
             is_covered.then(|| cached.lease = lease)
         };
         if node.with_cached(passes).flatten().is_some() || self.cache.is_exclusive(node) {
@@ -184,14 +186,14 @@ impl<E: Env> Inner<E> {
         if !self.unstored.is_dirty(node) {
             node.0.cached.take();
         }
-        let (contents, _) = self.load(node).await?;
+        let (contents, _) = self.load(node, Extent::Whole).await?;
         if let Some(file) = node.handle().filter(|_| contents.inode.is_being_written()) {
             // The mark goes unless another client has the file open.
             file.0.note_mark(true);
             let through = self.through(node).await?;
             let _ = file.0.store_size(true).await;
             drop(through);
-            if self.load(node).await?.0.inode.is_being_written() {
+            if self.load(node, Extent::Whole).await?.0.inode.is_being_written() {
                 self.cache.rest_from_leases(node);
             }
         }
@@ -297,10 +299,10 @@ impl<E: Env> Inner<E> {
         let (mut inode, mut believed) = (contents.inode, Time::NEVER);
         let (mut links, mut stored_bytes, mut leases) = (inode.links(), 0, vec![lease]);
         if node.0.folder.is_some() {
-            let (times, count, lease) = self.own(node).await?;
+            let (times, count, own_leases) = self.own(node).await?;
             times.apply(&mut inode);
             links = count;
-            leases.push(lease);
+            leases.extend(own_leases);
         } else if inode.is_being_written() {
             let array = Array::open(&self.shared.targets, inode.object)?;
             let again = async || Ok(StoredSize::of(&self.contents(node).await?.0.inode));
@@ -344,6 +346,8 @@ impl<E: Env> Inner<E> {
             if node.0.data.has_unstored(&(0..FILE_BYTES_MAX)) {
                 self.store(node, Reach::Data).await;
             }
+            let has_first =
+                has_first || node.is_partial() && !self.load(node, Extent::Whole).await?.0.first.is_empty();
             self.shared.stored_bytes(inode, has_first).await
         };
         // A file with a lost part can still be listed, removed, and read elsewhere.
@@ -371,34 +375,45 @@ impl<E: Env> Inner<E> {
         }
     }
 
-    /// The times and links that a folder keeps of itself, and the lease under which they are cached.
+    /// The times and links that a folder keeps of itself, and the leases under which they are cached.
     pub(super) async fn own(
         self: &Rc<Self>,
         node: &Node<E>,
-    ) -> Result<(OwnTimes, u32, Option<Rc<Lease>>), FsError> {
-        let (folder, now) = (node.folder()?, self.now());
-        let holds = |own: &&Own| {
-            own.lease.as_ref().map_or_else(|until| now < *until, |lease| lease.allows(Mode::Read, now))
+    ) -> Result<(OwnTimes, u32, Vec<Option<Rc<Lease>>>), FsError> {
+        let folder = node.folder()?;
+        let cached = || {
+            folder.own.borrow().as_ref().and_then(|own| Some((own.times, own.links, own.leases(self.now())?)))
         };
-        if let Some(own) = folder.own.borrow().as_ref().filter(holds) {
-            return Ok((own.times, own.links, own.lease.clone().ok()));
+        if let Some(cached) = cached() {
+            return Ok(cached);
         }
         let fetch = async {
             let directory = node.directory()?;
-            self.cache.folder_lease(&directory, Mode::Read).await;
+            self.cache.lease_with_parts(&directory).await;
+            if let Some(resumed) = cached() {
+                return Ok(resumed);
+            }
             self.store(node, Reach::Final).await;
             let (stamp, asked) = (self.leases.stamp(), self.now());
             let (times, links) = both(self.shared.own_times(node.object()), directory.links()).await;
             let (times, links) = (times?, links?);
+            let covering = |document| self.leases.covering(document, None, stamp);
             let lease = match times.is_spread {
-                true => Some(Err(asked + SPREAD_BELIEVED)),
-                false => self.leases.covering(node.object(), None, stamp).map(Ok),
+                true => {
+                    let leases = directory.documents().into_iter().map(covering).collect::<Option<Vec<_>>>();
+                    // The parts may have been forgotten meanwhile.
+                    let leases = leases.filter(|leases| leases.len() > 1);
+                    Some(Err(leases.map_or(Spread::Until(asked + SPREAD_BELIEVED), Spread::Leased)))
+                }
+                false => covering(node.object()).map(Ok),
             };
             let lease = lease.filter(|_| node.is_quiet_since(stamp) && !self.unstored.is_dirty(node));
-            if let Some(lease) = lease.clone() {
-                folder.own.replace(Some(Own { times, links, lease }));
-            }
-            Ok((times, links, lease.and_then(Result::ok)))
+            let Some(own) = lease.map(|lease| Own { times, links, lease }) else {
+                return Ok((times, links, vec![None]));
+            };
+            let leases = own.leases(self.now()).unwrap_or(vec![None]);
+            folder.own.replace(Some(own));
+            Ok((times, links, leases))
         };
         Box::pin(fetch).await
     }

@@ -2,18 +2,20 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeMap,
     rc::Rc,
     time::Duration,
 };
 
 use daos_dsr::client::Container;
 use daos_types::ObjectId;
-use daos_xstream::{Clock, Env, Time};
+use daos_xstream::{Clock, Env, Time, join_all};
 
 use super::{
     Node,
     lookup::Known,
     node::{Name, State},
+    resting::Resting,
 };
 use crate::{
     Directory, FileType, FsError, Inode,
@@ -35,25 +37,44 @@ pub(super) struct Cache<E: Env> {
     shared: Rc<Shared<Container<E>>>,
     leases: Rc<Leases<E>>,
     pub(super) nodes: RefCell<WeakMap<ObjectId, State<E>>>,
+    /// What is left of the files that have no node for now. No object is in both maps.
+    pub(super) resting: RefCell<BTreeMap<ObjectId, Box<Resting<E>>>>,
     /// The stamp of the last change of any node that was dropped.
     pub(super) dropped_at: Rc<Cell<u64>>,
 }
 
 impl<E: Env> Cache<E> {
     pub(super) fn new(env: &E, shared: &Rc<Shared<Container<E>>>, leases: &Rc<Leases<E>>) -> Self {
-        let (nodes, dropped_at) = Default::default();
-        Self { env: env.clone(), shared: shared.clone(), leases: leases.clone(), nodes, dropped_at }
+        let (nodes, resting, dropped_at) = Default::default();
+        Self { env: env.clone(), shared: shared.clone(), leases: leases.clone(), nodes, resting, dropped_at }
     }
 
     fn now(&self) -> Time {
         self.env.clock().now()
     }
 
-    /// The lease of a whole document of a folder.
+    /// The lease of a whole document of a folder, or of a shard of the table of links.
     pub(super) async fn lease_of(&self, place: &Place<Container<E>>, mode: Mode) -> Option<Rc<Lease>> {
-        let at =
-            place.address().ok().filter(|at| layout::is_folder(at.object) && has_one_shard(at.object))?;
-        self.leases.acquire(at, None, mode).await
+        let is_leased =
+            |object| object == self.shared.links.id() || layout::is_folder(object) && has_one_shard(object);
+        self.leases.acquire(place.address().ok().filter(|at| is_leased(at.object))?, None, mode).await
+    }
+
+    /// Asks for the read leases of a folder's own document, and of the parts that it is known to have.
+    pub(super) async fn lease_with_parts(&self, directory: &Directory<Container<E>>) {
+        let parts = self.shared.parts.known(directory.object());
+        let documents = parts.iter().flat_map(|parts| parts.documents()).chain([&directory.document]);
+        let places = Vec::from_iter(
+            documents.map(|document| Place { document: document.clone(), dkey: OWN_DKEY.to_vec() }),
+        );
+        join_all(places.iter().map(|place| self.lease_of(place, Mode::Read))).await;
+    }
+
+    /// The strongest lease that has covered a place since before `stamp`.
+    pub(super) fn covering(&self, place: &Place<Container<E>>, stamp: u64) -> Option<Rc<Lease>> {
+        let document = place.document.id();
+        let ordinal = if document == self.shared.links.id() { place.address().ok()?.ordinal } else { 0 };
+        self.leases.covering_in((document, ordinal), Some(&place.dkey), stamp)
     }
 
     pub(super) async fn folder_lease(
@@ -99,6 +120,28 @@ impl<E: Env> Cache<E> {
         }
     }
 
+    /// The node of an object that has this name in its folder, if the mount knows it. One that rests wakes up.
+    pub(super) fn node(&self, object: ObjectId, name: &[u8]) -> Option<Node<E>> {
+        if let Some(node) = self.nodes.borrow().get(&object) {
+            return Some(Node(node));
+        }
+        let (at, cached) = self.resting.borrow_mut().remove(&object)?.wake(&self.shared, name);
+        let node = self.add(object, at, None);
+        node.0.cached.replace(Some(cached));
+        Some(node)
+    }
+
+    pub(super) fn add(
+        &self,
+        object: ObjectId,
+        at: Place<Container<E>>,
+        directory: Option<Directory<Container<E>>>,
+    ) -> Node<E> {
+        let node = Node::new(object, at, directory, &self.dropped_at);
+        self.nodes.borrow_mut().insert(object, Rc::downgrade(&node.0));
+        node
+    }
+
     /// The node of an inode that was found under a name.
     pub(super) fn node_of(
         &self,
@@ -107,15 +150,12 @@ impl<E: Env> Cache<E> {
         inode: &Inode,
         at: &Place<Container<E>>,
     ) -> Result<Node<E>, FsError> {
-        let known = self.nodes.borrow().get(&inode.object).map(Node);
-        let node = match known {
+        let node = match self.node(inode.object, name) {
             Some(node) => node,
             None => {
                 let is_folder = inode.file_type == FileType::Directory;
                 let directory = is_folder.then(|| parent.directory()?.child(name, inode)).transpose()?;
-                let node = Node::new(inode.object, at.clone(), directory, &self.dropped_at);
-                self.nodes.borrow_mut().insert(inode.object, Rc::downgrade(&node.0));
-                node
+                self.add(inode.object, at.clone(), directory)
             }
         };
         node.set_name(parent, name);
@@ -151,7 +191,8 @@ impl<E: Env> Cache<E> {
 
     /// Whether this mount alone may read and change a node, which is cached then.
     pub(super) fn is_exclusive(&self, node: &Node<E>) -> bool {
-        node.0.changing.get() == 0 && node.under(Mode::Write, self.now(), |_| ()).is_some()
+        node.0.changing.get() == 0
+            && node.under(Mode::Write, self.now(), |cached| !cached.is_partial) == Some(true)
     }
 
     /// Another client is writing a file. For a while its calls go to the library without a look at its entry first.

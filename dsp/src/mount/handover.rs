@@ -150,14 +150,13 @@ impl<E: Env> Mount<E> {
                 Ok::<_, FsError>(directory)
             });
             let directory = directory.transpose()?;
-            let node = Node::new(object, places.restore(at)?, directory, &inner.cache.dropped_at);
+            let node = inner.cache.add(object, places.restore(at)?, directory);
             node.0.has_lost.set(loss.is_some());
             node.0.failure.replace(loss.map(|loss| (1, loss.restore())));
             node.0.data.opens.set(opens);
             if let Some(file) = file {
                 inner.keep_handle(&node, file.restore(object, &mut places)?);
             }
-            inner.cache.nodes.borrow_mut().insert(object, Rc::downgrade(&node.0));
             named.push((node, parent.map(object_of).transpose()?, name));
         }
         let nodes = BTreeMap::from_iter(named.iter().map(|(node, ..)| (node.object(), node.clone())));

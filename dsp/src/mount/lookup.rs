@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use daos_dsr::client::{Anchor, Container, Page};
-use daos_xstream::{Clock, Env, Time, boxed};
+use daos_xstream::{Clock, Env, Time, boxed, join_all};
 
 use super::{
     Inner, Mount, Node, Seen,
@@ -15,19 +15,32 @@ use super::{
     storing::Reach,
 };
 use crate::{
-    FsError,
+    FsError, Kind,
     directory::{Place, entry::Read, path::check_name},
-    format::inode::ALL,
+    format::inode::{ALL, WITH_XATTRS},
     lease::{Lease, Mode},
 };
 
 /// Names that are listed at once. A folder of fewer is cached as a whole.
 const PAGE_NAMES: u32 = 1024;
+/// The same in a folder that has spread. Each page of it takes requests to all parts.
+const SPREAD_PAGE_NAMES: u32 = 2048;
 /// After so many lookups of absent names a folder is listed. In a small one that answers all further such lookups.
 const MISSES_MAX: u32 = 8;
 
 /// An inode, and the lease under which it is cached.
 pub(super) type Known = (Contents, Option<Rc<Lease>>);
+
+/// What has a name, if anything has.
+type Found<E> = Option<(Node<E>, Known)>;
+
+/// How much of an entry is wanted, or was read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// All but the first block.
+    Attributes,
+    Whole,
+}
 
 impl<E: Env> Mount<E> {
     /// What has a name in a folder. Also tells until when no other client changes that.
@@ -57,39 +70,114 @@ impl<E: Env> Mount<E> {
     pub async fn list(&self, node: &Node<E>, anchor: &Anchor) -> Result<Page<Vec<u8>>, FsError> {
         self.0.list(node, anchor).await
     }
+
+    /// Caches the attributes of listed names, with few requests. Their lookups make none while the caller keeps these nodes.
+    #[boxed]
+    pub async fn preload(&self, folder: &Node<E>, names: &[Vec<u8>]) -> Vec<Node<E>> {
+        let mut nodes = Vec::with_capacity(names.len());
+        // The lookups report what has failed.
+        let _ = self.0.preload(folder, names, &mut nodes).await;
+        nodes
+    }
 }
 
 impl<E: Env> Inner<E> {
     /// The node that has a name, and its inode.
-    pub(super) async fn find(
-        self: &Rc<Self>,
-        parent: &Node<E>,
-        name: &[u8],
-    ) -> Result<Option<(Node<E>, Known)>, FsError> {
+    pub(super) async fn find(self: &Rc<Self>, parent: &Node<E>, name: &[u8]) -> Result<Found<E>, FsError> {
         check_name(name)?;
-        match self.cache.cached_name(parent, name) {
-            Some((Name::Absent, _)) => return Ok(None),
-            Some((Name::Of(object), _)) => {
-                let node = self.cache.nodes.borrow().get(&object).map(Node);
-                if let Some((known, node)) = node.and_then(|node| Some((self.cache.known(&node)?, node))) {
-                    node.set_name(parent, name);
-                    return Ok(Some((node, known)));
-                }
-            }
-            _ => {}
-        }
+        // It may have rested, and has no other holder yet.
+        let _node = match self.find_cached(parent, name) {
+            Ok(found) => return Ok(found),
+            Err(node) => node,
+        };
         // Boxed: the futures of calls that the cache answers stay small.
         Box::pin(self.fetch(parent, name)).await
     }
 
-    async fn fetch(
+    /// The same from the cache. The error has the node of the name, if only its inode is not known.
+    fn find_cached(&self, parent: &Node<E>, name: &[u8]) -> Result<Found<E>, Option<Node<E>>> {
+        let node = match self.cache.cached_name(parent, name) {
+            Some((Name::Absent, _)) => return Ok(None),
+            Some((Name::Of(object), _)) => self.cache.node(object, name).ok_or(None)?,
+            _ => return Err(None),
+        };
+        node.set_name(parent, name);
+        match self.cache.known(&node) {
+            Some(known) => Ok(Some((node, known))),
+            None => Err(Some(node)),
+        }
+    }
+
+    /// The same once the leases of the folder were asked for, and may have resumed. So may that of an inode in the table of links.
+    async fn find_resumed(&self, parent: &Node<E>, name: &[u8]) -> Option<Found<E>> {
+        let node = match self.find_cached(parent, name) {
+            Ok(found) => return Some(found),
+            Err(node) => node?,
+        };
+        let at = Some(node.0.at.borrow().clone()).filter(|at| at.document.id() == self.shared.links.id())?;
+        self.cache.lease_of(&at, Mode::Read).await?;
+        self.find_cached(parent, name).ok()
+    }
+
+    async fn preload(
         self: &Rc<Self>,
-        parent: &Node<E>,
-        name: &[u8],
-    ) -> Result<Option<(Node<E>, Known)>, FsError> {
+        folder: &Node<E>,
+        names: &[Vec<u8>],
+        nodes: &mut Vec<Node<E>>,
+    ) -> Result<(), FsError> {
+        let (directory, mut wanted) = (folder.directory()?, Vec::new());
+        self.cache.lease_with_parts(&directory).await;
+        let is_leased = |name| {
+            self.cache
+                .covering(&self.shared.parts.place_of_new(&directory.place_of(name)), u64::MAX)
+                .is_some()
+        };
+        for name in names.iter().filter(|name| check_name(name).is_ok()) {
+            match self.find_resumed(folder, name).await {
+                Some(found) => nodes.extend(found.map(|(node, _)| node)),
+                None => wanted.extend(is_leased(name).then_some(&name[..])),
+            }
+        }
+        if wanted.is_empty() || folder.is_unmade() || folder.has_pending_names() {
+            return Ok(());
+        }
+        let stamp = self.leases.stamp();
+        let entries = directory.entries_of(&wanted, WITH_XATTRS).await?;
+        let linked = Vec::from_iter(entries.iter().filter_map(|entry| self.shared.place_behind(entry)));
+        join_all(linked.iter().map(|at| self.cache.lease_of(at, Mode::Read))).await;
+        let linked_stamp = self.leases.stamp();
+        let inodes = self.shared.inodes_of(entries, WITH_XATTRS).await?;
+        if !folder.is_quiet_since(stamp) {
+            return Ok(());
+        }
+        for (name, read) in wanted.into_iter().zip(inodes) {
+            let Some(read) = read else { continue };
+            self.cache.remember_name(
+                folder,
+                (read.name_at().document.id(), name),
+                Name::Of(read.inode.object),
+                stamp,
+            );
+            let node = self.cache.node_of(folder, name, &read.inode, &read.at)?;
+            if !self.unstored.is_dirty(&node) {
+                self.learn(
+                    &node,
+                    (&read, Extent::Attributes),
+                    if read.pointer.is_some() { linked_stamp } else { stamp },
+                );
+            }
+            nodes.push(node);
+        }
+        Ok(())
+    }
+
+    async fn fetch(self: &Rc<Self>, parent: &Node<E>, name: &[u8]) -> Result<Found<E>, FsError> {
         let place = parent.directory()?.place_of(name);
         self.cache.lease_of(&place, Mode::Read).await;
         self.cache.lease_of(&self.shared.parts.place_of_new(&place), Mode::Read).await;
+        if let Some(found) = self.find_resumed(parent, name).await {
+            return Ok(found);
+        }
         self.store_way(parent).await;
         self.store_name(parent, name).await;
         let stamp = self.leases.stamp();
@@ -114,7 +202,17 @@ impl<E: Env> Inner<E> {
                 known => return Ok(Some((node, known?))),
             }
         }
-        let known = self.learn(&node, &read, stamp);
+        let known = self.learn(&node, (&read, Extent::Whole), stamp);
+        // Only now is it known which shard of the table of links to lease. That pays for all other inodes in it.
+        let is_newly_leased = async || {
+            self.cache.lease_of(&read.at, Mode::Read).await.is_some_and(|lease| !lease.is_held_since(stamp))
+        };
+        if known.1.is_none() && read.pointer.is_some() && is_newly_leased().await {
+            match self.contents(&node).await {
+                Err(FsError::NotFound(_)) => {}
+                known => return Ok(Some((node, known?))),
+            }
+        }
         Ok(Some((node, known)))
     }
 
@@ -136,8 +234,8 @@ impl<E: Env> Inner<E> {
     }
 
     /// Takes in what was read of a node after `stamp`.
-    fn learn(&self, node: &Node<E>, read: &Read<Container<E>>, stamp: u64) -> Known {
-        if let Some(known) = self.cache.known(node) {
+    fn learn(&self, node: &Node<E>, (read, extent): (&Read<Container<E>>, Extent), stamp: u64) -> Known {
+        if let Some(known) = self.known(node, extent) {
             return known;
         }
         let contents = Contents::of(read);
@@ -157,21 +255,27 @@ impl<E: Env> Inner<E> {
         }
         // The data of a file that others write changes without its entry.
         let is_stable = !read.inode.is_being_written() && !is_moving;
-        let lease =
-            self.leases.covering(read.at.document.id(), Some(&read.at.dkey), stamp).filter(|_| is_stable);
-        node.0.cached.replace(lease.clone().map(|lease| Cached::new(lease, contents.clone(), true)));
+        let lease = self.cache.covering(&read.at, stamp).filter(|_| is_stable);
+        let is_partial = extent == Extent::Attributes && read.inode.kind() == Kind::File;
+        node.0.cached.replace(
+            lease.clone().map(|lease| Cached { is_partial, ..Cached::new(lease, contents.clone(), true) }),
+        );
         (contents, lease)
+    }
+
+    fn known(&self, node: &Node<E>, extent: Extent) -> Option<Known> {
+        self.cache.known(node).filter(|_| extent == Extent::Attributes || !node.is_partial())
     }
 
     /// The inode of a node, wherever others have moved it while it is open.
     pub(super) async fn contents(self: &Rc<Self>, node: &Node<E>) -> Result<Known, FsError> {
         match self.cache.known(node) {
             Some(known) => Ok(known),
-            None => Box::pin(self.load(node)).await,
+            None => Box::pin(self.load(node, Extent::Attributes)).await,
         }
     }
 
-    pub(super) async fn load(self: &Rc<Self>, node: &Node<E>) -> Result<Known, FsError> {
+    pub(super) async fn load(self: &Rc<Self>, node: &Node<E>, extent: Extent) -> Result<Known, FsError> {
         self.store(node, Reach::Final).await;
         let at = node.0.at.borrow().clone();
         // A lease of one entry costs a request, which pays for an open file, and for the root.
@@ -179,6 +283,9 @@ impl<E: Env> Inner<E> {
             self.leases.acquire(at.address()?, Some(&at.dkey), Mode::Read).await;
         } else {
             self.cache.lease_of(&at, Mode::Read).await;
+        }
+        if let Some(resumed) = self.known(node, extent) {
+            return Ok(resumed);
         }
         if let Some(parent) = node.parent() {
             // Its unlink may be gathered.
@@ -193,7 +300,7 @@ impl<E: Env> Inner<E> {
             (Err(FsError::NotFound(_)), Some(file)) => file.0.tracker.wherever(read).await?,
             (found, _) => found?,
         };
-        Ok(self.learn(node, &found, stamp))
+        Ok(self.learn(node, (&found, Extent::Whole), stamp))
     }
 
     pub(super) async fn list(
@@ -215,7 +322,8 @@ impl<E: Env> Inner<E> {
         self.store_way(node).await;
         self.store_names(node).await;
         let stamp = self.leases.stamp();
-        let page = directory.list(anchor, PAGE_NAMES).await?;
+        let is_spread = self.shared.parts.known(node.object()).is_some();
+        let page = directory.list(anchor, if is_spread { SPREAD_PAGE_NAMES } else { PAGE_NAMES }).await?;
         if let Some(lease) = lease.filter(|lease| lease.is_held_since(stamp)) {
             let is_whole = page.next.is_none() && self.shared.parts.known(node.object()).is_none();
             folder.with_names(node.object(), &lease, |names| {

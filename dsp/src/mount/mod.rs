@@ -50,15 +50,19 @@ mod open;
 mod patience;
 mod read_ahead;
 mod reading;
+mod resting;
 mod room;
 mod schedule;
 mod storing;
+mod succession;
 mod unstored;
 mod writing;
 mod young;
 
 pub use handover::{DROPPED_LOCKS, FORGOTTEN_USE, MountImage};
 pub use node::Node;
+pub use resting::Whereabouts;
+pub use succession::Hold;
 
 /// Bytes that all files together hold from reading ahead.
 const READ_AHEAD_BYTES_MAX: u64 = 256 << 20;

@@ -328,7 +328,7 @@ async fn begin_replacing<'a, E: Env>(
     let cached = inner.cache.cached_name(parent, name).map(|(known, _)| known);
     let mut naming = begin_naming(inner, parent, name).await?;
     if let Some(Name::Of(object)) = cached {
-        naming.node = inner.cache.nodes.borrow().get(&object).map(Node);
+        naming.node = inner.cache.node(object, name);
     }
     if naming.node.is_none() && cached != Some(Name::Absent) {
         let place = parent.directory()?.place_of(name);
@@ -392,7 +392,7 @@ async fn create_through<E: Env>(
     let at =
         names::insert(&parent.directory()?, name, inode, (&extra, &[]), (in_use.as_deref(), touch)).await?;
     // A lookup of this mount may have found it already, and a change may have followed.
-    let is_new = inner.cache.nodes.borrow().get(&inode.object).is_none();
+    let is_new = inner.cache.node(inode.object, name).is_none();
     let node = inner.cache.node_of(parent, name, inode, &at)?;
     let is_new = is_new && node.0.changed_at.get() < naming.stamp;
     let lease = inner.leases.covering(at.document.id(), Some(name), naming.stamp).filter(|_| is_new);

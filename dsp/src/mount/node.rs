@@ -70,13 +70,22 @@ pub(super) struct Cached {
     pub(super) now: Contents,
     /// What the target has; `None` until the gathered create of a file is stored.
     pub(super) stored: Option<Contents>,
+    /// The first block is not known. So it serves reads alone, and none of that block.
+    pub(super) is_partial: bool,
     pub(super) stored_bytes: Option<u64>,
     pub(super) ahead: Option<Rc<RefCell<ReadAhead>>>,
 }
 
 impl Cached {
     pub(super) fn new(lease: Rc<Lease>, now: Contents, is_stored: bool) -> Self {
-        Self { lease, stored: is_stored.then(|| now.clone()), now, stored_bytes: None, ahead: None }
+        Self {
+            lease,
+            stored: is_stored.then(|| now.clone()),
+            now,
+            is_partial: false,
+            stored_bytes: None,
+            ahead: None,
+        }
     }
 }
 
@@ -119,11 +128,31 @@ impl Names {
     }
 }
 
-/// What a folder keeps of itself, under its lease. For a folder that has spread it holds until a time instead.
+/// What a folder keeps of itself, under its lease.
 pub(super) struct Own {
     pub(super) times: OwnTimes,
     pub(super) links: u32,
-    pub(super) lease: Result<Rc<Lease>, Time>,
+    pub(super) lease: Result<Rc<Lease>, Spread>,
+}
+
+/// On what the times and links of a folder rest that has spread.
+pub(super) enum Spread {
+    /// The leases of its own document and of all parts.
+    Leased(Vec<Rc<Lease>>),
+    /// Nothing: they are believed until then.
+    Until(Time),
+}
+
+impl Own {
+    /// Its leases, if it holds now.
+    pub(super) fn leases(&self, now: Time) -> Option<Vec<Option<Rc<Lease>>>> {
+        let leases = match &self.lease {
+            Ok(lease) => std::slice::from_ref(lease),
+            Err(Spread::Leased(leases)) => leases,
+            Err(Spread::Until(until)) => return (now < *until).then(|| vec![None]),
+        };
+        leases.iter().map(|lease| lease.allows(Mode::Read, now).then(|| Some(lease.clone()))).collect()
+    }
 }
 
 /// Changes of a folder that are not stored yet. Its write lease covers them.
@@ -337,6 +366,11 @@ impl<E: Env> Node<E> {
         self.0.data.handle.borrow().as_ref()?.0.version
     }
 
+    /// Whether it is a file that was opened, and found.
+    pub fn is_open(&self) -> bool {
+        self.0.data.handle.borrow().is_some()
+    }
+
     pub(super) fn folder(&self) -> Result<&Folder<E>, FsError> {
         self.0.folder.as_deref().ok_or_else(|| FsError::NotADirectory(shown(&self.0.name.borrow().1)))
     }
@@ -378,6 +412,10 @@ impl<E: Env> Node<E> {
     /// Works on what is cached, whatever has become of its lease.
     pub(super) fn with_cached<R>(&self, work: impl FnOnce(&mut Cached) -> R) -> Option<R> {
         self.0.cached.borrow_mut().as_mut().map(work)
+    }
+
+    pub(super) fn is_partial(&self) -> bool {
+        self.with_cached(|cached| cached.is_partial) == Some(true)
     }
 
     pub(super) fn is_under(&self, lease: &Rc<Lease>) -> bool {

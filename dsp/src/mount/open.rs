@@ -81,7 +81,7 @@ impl<E: Env> Mount<E> {
 }
 
 impl<E: Env> Inner<E> {
-    async fn open(self: &Rc<Self>, node: &Node<E>) -> Result<Seen, FsError> {
+    pub(super) async fn open(self: &Rc<Self>, node: &Node<E>) -> Result<Seen, FsError> {
         let asked = self.env.clock().recent();
         let known = self.contents(node).await?;
         known.0.inode.check_regular(&node.0.name.borrow().1)?;

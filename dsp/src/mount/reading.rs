@@ -8,6 +8,7 @@ use daos_xstream::{Class, Env, IoBuffer, Spawn, boxed};
 
 use super::{
     Inner, Mount, Node,
+    lookup::Extent,
     read_ahead::{Plan, expire},
     storing::Reach,
 };
@@ -62,10 +63,19 @@ async fn read_leased<E: Env>(
     {
         inner.cache.rest_from_leases(node);
     }
-    let look = |cached: &mut super::node::Cached| {
-        (cached.lease.clone(), cached.now.inode.size, cached.now.first.clone())
+    let lacks_first = |cached: &mut super::node::Cached| {
+        cached.is_partial && wanted.start < inner.shared.first_block().min(cached.now.inode.size)
     };
-    let Some((lease, size, first)) = node.under(Mode::Read, inner.now(), look) else { return Ok(None) };
+    if node.under(Mode::Read, inner.now(), lacks_first) == Some(true) {
+        Box::pin(inner.load(node, Extent::Whole)).await?;
+    }
+    let look = |cached: &mut super::node::Cached| {
+        (!lacks_first(cached))
+            .then(|| (cached.lease.clone(), cached.now.inode.size, cached.now.first.clone()))
+    };
+    let Some((lease, size, first)) = node.under(Mode::Read, inner.now(), look).flatten() else {
+        return Ok(None);
+    };
     let (start, end) = (wanted.start.min(size), wanted.end.min(size));
     let middle = inner.shared.first_block().clamp(start, end);
     let place = |offset: u64| offset.min(first.len() as u64) as usize;

@@ -184,7 +184,9 @@ impl<T: Store> OpenFile<T> {
                 Some(step) => {
                     let end = self.array().end(Epoch::MAX).await?;
                     let reached = Reached { size: inode.size.max(end.size), written_at: end.written_at };
-                    self.store(&entry, times, Some((reached, false, step)), &[0, flags::UNREAD]).await
+                    let is_dense =
+                        self.made_at.get() == inode.changed && self.dense_until.get() >= reached.size;
+                    self.store(&entry, times, Some((reached, is_dense, step)), &[0, flags::UNREAD]).await
                 }
                 None => self.store(&entry, times, None, &[]).await,
             };

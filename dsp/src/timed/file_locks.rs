@@ -111,7 +111,7 @@ impl Held {
         (self.handle, self.kind, self.lock.owner) == (other.handle, other.kind, other.lock.owner)
     }
 
-    fn is_in_the_way_of(&self, other: &Self) -> bool {
+    pub(super) fn is_in_the_way_of(&self, other: &Self) -> bool {
         self.overlaps(other) && !self.has_same_owner(other) && (self.lock.exclusive || other.lock.exclusive)
     }
 
@@ -121,7 +121,7 @@ impl Held {
 }
 
 /// The locks that are left when the owner of `gone` has none of its bytes any more.
-fn without(locks: &[Held], gone: &Held) -> Vec<Held> {
+pub(super) fn without(locks: &[Held], gone: &Held) -> Vec<Held> {
     let (first, last) = (gone.lock.first, gone.lock.last);
     let mut left = Vec::with_capacity(locks.len() + 1);
     for held in locks {
@@ -140,7 +140,7 @@ fn without(locks: &[Held], gone: &Held) -> Vec<Held> {
 }
 
 /// The locks when `new` has come, in place of what its owner had there. Neighbours of the same kind become one.
-fn with(locks: &[Held], mut new: Held) -> Vec<Held> {
+pub(super) fn with(locks: &[Held], mut new: Held) -> Vec<Held> {
     let mut all = without(locks, &new);
     all.retain(|held| {
         let is_own = held.has_same_owner(&new);
@@ -315,7 +315,7 @@ pub(crate) async fn change_locks<T: Store>(
         let locks: Vec<Held> = stored.iter().filter(|held| !closed.contains(&held.handle)).copied().collect();
         let after = match call.apply(&locks, own)? {
             Outcome::Granted(after) if call == LockCall::Test || after == stored => return Ok(None),
-            Outcome::Granted(after) => encode(&after),
+            Outcome::Granted(after) => after,
             Outcome::Refused(other) if other.handle == own.handle => return Ok(Some(other.lock)),
             Outcome::Refused(other) => {
                 let gone = shared.targets.closed(&[other.handle]).await?;
@@ -326,16 +326,26 @@ pub(crate) async fn change_locks<T: Store>(
                 continue;
             }
         };
-        let (before, records) = (encode(&stored), [(LOCKS, &after[..])]);
-        let same = if before.is_empty() { Condition::Free(LOCKS) } else { Condition::Holds(LOCKS, &before) };
-        let change = match after.is_empty() {
-            true => Change::Remove(Punch::Dkey(&at.dkey)),
-            false => Change::Set(&records),
-        };
-        if at.document.change_if(&at.dkey, &[same], change).await? {
+        if swap_locks(&at, &stored, &after).await? {
             return Ok(None);
         }
     }
+}
+
+/// Stores the locks of a file, if they are still as `before`.
+pub(super) async fn swap_locks<T: Store>(
+    at: &Place<T>,
+    before: &[Held],
+    after: &[Held],
+) -> Result<bool, FsError> {
+    let (before, after) = (encode(before), encode(after));
+    let records = [(LOCKS, &after[..])];
+    let same = if before.is_empty() { Condition::Free(LOCKS) } else { Condition::Holds(LOCKS, &before) };
+    let change = match after.is_empty() {
+        true => Change::Remove(Punch::Dkey(&at.dkey)),
+        false => Change::Set(&records),
+    };
+    Ok(at.document.change_if(&at.dkey, &[same], change).await?)
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ mod folders;
 mod freeing;
 pub(crate) mod in_use;
 pub(crate) mod links;
+pub(crate) mod lock_heirs;
 pub(crate) mod names;
 mod old_names;
 pub(crate) mod opening;

@@ -7,14 +7,19 @@
 //!   So the next opening of the vpool knows which mounts to wait for.
 //! * A mount hears that its session has ended only when that is on media. Otherwise the next opening would wait for it in vain.
 
-use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_dsm::{access::Capabilities, alias::alias_of, rpc::object::Open};
 use daos_dsm_base::{refusal::Refusal, replication::mirroring::Work};
 use daos_dsm_target::{Access, Gate, GateHost, GateRecord, Gates, Handle};
 use daos_dsp_format::{
     NAME_BYTES_MAX,
-    lease::{Claim, Key, Mode, POLL, Reply, Request, Verb},
+    lease::{Claim, Key, Mode, POLL, PUT_ASIDE_MAX, Reply, Request, Verb},
 };
 use daos_xstream::{
     Bug, Class, Clock, Defect, Env, Rng, Spawn, Time,
@@ -42,6 +47,9 @@ pub const FORGOTTEN_PROMISES: Defect = Defect::Named("forgotten-promises");
 /// A canary: readers get promises while a change waits.
 pub const ENDLESS_PROMISES: Defect = Defect::Named("endless-promises");
 
+/// A canary: a lease resumes although its document has changed.
+pub const RESUMED_STALE_LEASE: Defect = Defect::Named("resumed-stale-lease");
+
 /// How often the table is looked at while a lease or a session is waited for, and otherwise.
 const TICK_BUSY: Duration = Duration::from_millis(20);
 const TICK_IDLE: Duration = Duration::from_secs(1);
@@ -62,6 +70,8 @@ struct Leases<E: Env> {
     writers: RefCell<BTreeSet<(Holder, u64)>>,
     /// Sessions with a poll that takes no place for requests. Each has one at most.
     polling: RefCell<BTreeSet<Holder>>,
+    /// What the waiting polls of a session wait for: a recall of one of its leases.
+    recalls: RefCell<BTreeMap<Holder, Rc<Notify>>>,
     /// A lease was recalled, or a session has begun.
     news: Notify,
     /// A lease, a session or a promise has ended, or a mount has reclaimed.
@@ -81,7 +91,7 @@ impl<E: Env> Leases<E> {
                 env.clock().now(),
             );
         }
-        let (opening, (writers, polling, news, opened)) = (env.rng().next_u64(), Default::default());
+        let (opening, (writers, polling, recalls, news, opened)) = (env.rng().next_u64(), Default::default());
         let promises = RefCell::new(match host.is_new() || env.has_defect(FORGOTTEN_PROMISES) {
             true => Promises::default(),
             false => Promises::after_opening(env.clock().now()),
@@ -93,6 +103,7 @@ impl<E: Env> Leases<E> {
             promises,
             writers,
             polling,
+            recalls,
             news,
             opened,
         });
@@ -220,9 +231,15 @@ impl<E: Env> Leases<E> {
                 self.store(holder).await?;
             }
             (_, Some(Reply::Unknown)) => return Ok(Reply::Unknown),
-            (Verb::Release(id), _) => {
-                self.table.borrow_mut().release(holder, id);
-                self.opened.notify_all();
+            (Verb::Release(id), _) => self.release(holder, id),
+            (Verb::PutAside(ids), _) if ids.len() > PUT_ASIDE_MAX => return Err(Status::TOO_LONG.into()),
+            (Verb::PutAside(ids), _) => {
+                let mut versions = Vec::with_capacity(ids.len());
+                for id in ids {
+                    versions.push(self.version_under(holder, id).await);
+                    self.release(holder, id);
+                }
+                return Ok(Reply::Versions(versions));
             }
             (Verb::Reclaim { opening, claims, is_last }, _) if opening == self.opening => {
                 claims.iter().try_for_each(|claim| check(claim, may_write))?;
@@ -234,6 +251,15 @@ impl<E: Env> Leases<E> {
                 check(&claim, may_write)?;
                 return self.acquire(holder, session, claim).await;
             }
+            (Verb::Resume { claim, version }, None) => {
+                check(&claim, may_write)?;
+                let id = claim.id;
+                let granted = self.acquire(holder, session, claim).await?;
+                let is_same = granted == done
+                    && (self.version_under(holder, id).await == Some(version)
+                        || self.host.env().has_defect(RESUMED_STALE_LEASE));
+                return Ok(if is_same { Reply::Resumed { opening: self.opening } } else { granted });
+            }
             (Verb::Poll { opening, seen, waits }, None) if opening == self.opening => {
                 return self.poll(holder, session, seen, waits).await;
             }
@@ -241,6 +267,27 @@ impl<E: Env> Leases<E> {
             (Verb::Poll { .. } | Verb::Reclaim { .. }, None) => return Ok(Reply::Denied),
         }
         Ok(done)
+    }
+
+    fn release(&self, holder: Holder, id: u64) {
+        if self.table.borrow_mut().release(holder, id) {
+            self.opened.notify_all();
+        }
+    }
+
+    /// The version of a document, read while a lease of it has lasted.
+    async fn version_under(&self, holder: Holder, id: u64) -> Option<u64> {
+        let object = daos_types::ObjectId::from_bytes(&self.table.borrow().key_of(holder, id)?.object)?;
+        let version = self.host.version(holder.0, object).await?;
+        self.table.borrow().key_of(holder, id).map(|_| version.0)
+    }
+
+    /// Wakes the polls of the sessions that have new recalls.
+    fn tell_recalls(&self) {
+        for holder in self.table.borrow_mut().take_told() {
+            self.recalls.borrow().get(&holder).inspect(|recalls| recalls.notify_all());
+        }
+        self.news.notify_all();
     }
 
     async fn acquire(&self, holder: Holder, session: u64, claim: Claim) -> Result<Reply, Refusal> {
@@ -284,12 +331,17 @@ impl<E: Env> Leases<E> {
 
     async fn poll(&self, holder: Holder, session: u64, seen: u64, waits: bool) -> Result<Reply, Refusal> {
         self.table.borrow_mut().hear(holder, seen, self.now());
+        let recalls = self.recalls.borrow_mut().entry(holder).or_default().clone();
         let until_recalled = async {
             while waits && !self.table.borrow().has_recalls(holder) {
-                self.news.notified().await;
+                recalls.notified().await;
             }
         };
         let _ = timeout(self.host.env().clock(), self.now() + POLL, until_recalled).await;
+        // A repeated poll may wait beside this one.
+        if Rc::strong_count(&recalls) == 2 {
+            self.recalls.borrow_mut().remove(&holder);
+        }
         let table = self.table.borrow();
         Ok(table.refusal(holder, session, self.opening).unwrap_or_else(|| table.recalls(holder)))
     }
@@ -320,7 +372,8 @@ impl<E: Env> Gate<E> for Leases<E> {
         {
             return passes_promises;
         }
-        self.news.notify_all();
+        drop(table);
+        self.tell_recalls();
         false
     }
 
@@ -382,14 +435,14 @@ impl<E: Env> Gate<E> for Leases<E> {
         Box::pin(async move {
             let recalled = loop {
                 let recalled = self.table.borrow_mut().recall_writers(container, self.now());
-                self.news.notify_all();
+                self.tell_recalls();
                 match recalled {
                     Some(recalled) => break recalled,
                     None => self.opened.notified().await,
                 }
             };
             for (holder, id) in recalled {
-                while self.table.borrow().has_lease(holder, id) {
+                while self.table.borrow().key_of(holder, id).is_some() {
                     self.opened.notified().await;
                 }
             }

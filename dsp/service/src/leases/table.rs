@@ -10,10 +10,11 @@
 //! * No two handles hold overlapping leases unless both are read leases.
 //! * A recalled lease is never renewed: each reply that renews lists every recall that its mount has not confirmed.
 //! * A write lease ends only when its holder releases it, or when its handle is closed.
+//! * A read, and the grant of a read lease, cost the same however many mounts read the key.
 //! * A lease that its holder has not released outlasts the holder's belief in it by [`MARGIN`].
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -34,8 +35,8 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(32);
 /// Limits of one vpool.
-const SESSIONS_MAX: usize = 2048;
-const ALL_LEASES_MAX: usize = 16 * LEASES_MAX;
+const SESSIONS_MAX: usize = 16_384;
+const ALL_LEASES_MAX: usize = 4 * LEASES_MAX;
 /// Of one session. A mount has a second one only if the reply that granted the first was lost.
 const LEASES_OF_KEY_MAX: usize = 4;
 /// Recalls in one reply.
@@ -129,12 +130,52 @@ pub(super) enum Action {
     Ask { holder: Holder, evict: bool },
 }
 
+/// Handle and number of leases, by container and key.
+#[derive(Default)]
+struct Index(BTreeMap<(Uuid, Key), BTreeSet<(Uuid, u64)>>);
+
+impl Index {
+    fn insert(&mut self, (container, handle): Holder, id: u64, key: &Key) {
+        self.0.entry((container, key.clone())).or_default().insert((handle, id));
+    }
+
+    /// Returns how many leases the key has left.
+    fn remove(&mut self, place: &(Uuid, Key), handle: Uuid, id: u64) -> usize {
+        let leases = self.0.get_mut(place).expect("each lease is listed by its key");
+        leases.remove(&(handle, id));
+        let left = leases.len();
+        if left == 0 {
+            self.0.remove(place);
+        }
+        left
+    }
+
+    /// Those that overlap a key.
+    fn overlapping(&self, container: Uuid, key: &Key) -> impl Iterator<Item = (Uuid, u64)> {
+        let whole = (container, Key { object: key.object, dkey: None });
+        let (own, below) = match key.dkey {
+            Some(_) => ([self.0.get(&whole), self.0.get(&(container, key.clone()))], None),
+            // All keys of a document come after the document itself.
+            None => ([None; 2], Some(self.0.range(whole..))),
+        };
+        let below = below
+            .into_iter()
+            .flatten()
+            .take_while(move |((of, other), _)| (*of, other.object) == (container, key.object));
+        own.into_iter().flatten().chain(below.map(|(_, leases)| leases)).flatten().copied()
+    }
+}
+
 /// The leases of one vpool.
 #[derive(Default)]
 pub(super) struct Table {
     sessions: BTreeMap<Holder, Session>,
-    /// Handle and number of the leases of each key, by container.
-    holders: BTreeMap<(Uuid, Key), Vec<(Uuid, u64)>>,
+    holders: Index,
+    /// The write leases among them.
+    writers: Index,
+    recalled: BTreeSet<(Holder, u64)>,
+    /// Sessions with a recall that their waiting poll does not know of yet.
+    to_tell: Vec<Holder>,
     contended: BTreeMap<(Uuid, Key), Contention>,
     leases: usize,
     reclaiming: usize,
@@ -191,26 +232,9 @@ impl Table {
         self.sessions.entry(holder).and_modify(|session| session.may_write = true);
     }
 
-    /// Handle and number of the leases that overlap a key.
-    fn overlapping(&self, container: Uuid, key: &Key) -> Vec<(Uuid, u64)> {
-        let whole = (container, Key { object: key.object, dkey: None });
-        let found: Vec<_> = match key.dkey {
-            Some(_) => [&whole, &(container, key.clone())]
-                .into_iter()
-                .filter_map(|key| self.holders.get_key_value(key))
-                .collect(),
-            // All keys of a document come after the document itself.
-            None => self
-                .holders
-                .range(&whole..)
-                .take_while(|((of, other), _)| (*of, other.object) == (container, key.object))
-                .collect(),
-        };
-        found.into_iter().flat_map(|(_, all)| all).copied().collect()
-    }
-
-    fn lease(&self, holder: Holder, id: u64) -> &Lease {
-        &self.sessions[&holder].leases[&id]
+    /// The leases that are in the way of another handle's change of a key, or else of its read.
+    fn in_the_way(&self, container: Uuid, key: &Key, changes: bool) -> impl Iterator<Item = (Uuid, u64)> {
+        if changes { &self.holders } else { &self.writers }.overlapping(container, key)
     }
 
     fn reclaimers(&mut self, container: Uuid) -> impl Iterator<Item = (&Holder, &mut Session)> {
@@ -222,9 +246,8 @@ impl Table {
 
     /// Whether any handle may hold a write lease that covers a key.
     pub(super) fn has_writer(&mut self, container: Uuid, key: &Key) -> bool {
-        let writes = |(handle, id): &(Uuid, u64)| self.lease((container, *handle), *id).mode == Mode::Write;
-        self.overlapping(container, key).iter().any(writes)
-            || self.reclaimers(container).any(|(_, session)| session.may_write)
+        let has_lease = self.writers.overlapping(container, key).next().is_some();
+        has_lease || self.reclaimers(container).any(|(_, session)| session.may_write)
     }
 
     /// Grants a lease to an active session, if nothing is in its way.
@@ -234,8 +257,8 @@ impl Table {
         if claim.mode == Mode::Write && !session.may_write {
             return false;
         }
-        let holders = self.holders.get(&(container, claim.key.clone()));
-        let of_key = holders.into_iter().flatten().filter(|(handle, _)| *handle == holder.1).count();
+        let holders = self.holders.0.get(&(container, claim.key.clone()));
+        let of_key = holders.map_or(0, |all| all.range((holder.1, 0)..=(holder.1, u64::MAX)).count());
         let is_possible = match session.leases.get(&claim.id) {
             Some(known) => known.key == claim.key && known.recalled.is_none(),
             None => {
@@ -246,11 +269,10 @@ impl Table {
         };
         let contention = self.contended.get(&(container, claim.key.clone()));
         let is_contended = contention.is_some_and(|known| now < known.until && claim.mode >= known.refused);
-        let conflicts = |(handle, id): &(Uuid, u64)| {
-            *handle != holder.1 && claim.mode.max(self.lease((container, *handle), *id).mode) == Mode::Write
-        };
-        let is_free =
-            is_possible && !is_contended && !self.overlapping(container, &claim.key).iter().any(conflicts);
+        let is_own = |(handle, _)| handle == holder.1;
+        let is_free = is_possible
+            && !is_contended
+            && self.in_the_way(container, &claim.key, claim.mode == Mode::Write).all(is_own);
         let is_granted = is_free && self.reclaimers(container).next().is_none();
         if is_granted {
             self.insert(holder, claim);
@@ -264,13 +286,15 @@ impl Table {
             mode == Mode::Read || session.may_write,
             "a write lease of a session that is stored as a reader"
         );
-        if let Some(known) = session.leases.get_mut(&id) {
-            known.mode = known.mode.max(mode);
-            return;
+        let lease = session.leases.entry(id).or_insert_with(|| {
+            self.holders.insert(holder, id, &key);
+            self.leases += 1;
+            Lease { key, mode, recalled: None }
+        });
+        lease.mode = lease.mode.max(mode);
+        if lease.mode == Mode::Write {
+            self.writers.insert(holder, id, &lease.key);
         }
-        self.holders.entry((holder.0, key.clone())).or_default().push((holder.1, id));
-        session.leases.insert(id, Lease { key, mode, recalled: None });
-        self.leases += 1;
     }
 
     /// Takes in write leases of a session from an earlier opening. None of them can have ended since.
@@ -292,30 +316,38 @@ impl Table {
         claims.into_iter().take(room).for_each(|claim| self.insert(holder, claim));
     }
 
-    pub(super) fn release(&mut self, holder: Holder, id: u64) {
+    /// Returns whether that may let an access pass: no lease of its key is left, but perhaps those of the one who waits.
+    pub(super) fn release(&mut self, holder: Holder, id: u64) -> bool {
         let Some(lease) = self.sessions.get_mut(&holder).and_then(|session| session.leases.remove(&id))
         else {
-            return;
+            return false;
         };
-        let key = (holder.0, lease.key);
-        let holders = self.holders.get_mut(&key).expect("each lease is listed by its key");
-        holders.retain(|other| *other != (holder.1, id));
-        if holders.is_empty() {
-            self.holders.remove(&key);
+        let place = (holder.0, lease.key);
+        if lease.mode == Mode::Write {
+            self.writers.remove(&place, holder.1, id);
         }
+        self.recalled.remove(&(holder, id));
         self.leases -= 1;
+        self.holders.remove(&place, holder.1, id) <= LEASES_OF_KEY_MAX
     }
 
     /// Ends a session with all its leases.
     pub(super) fn end(&mut self, holder: Holder) {
         let leases: Vec<u64> =
             self.sessions.get(&holder).iter().flat_map(|session| session.leases.keys().copied()).collect();
-        leases.into_iter().for_each(|id| self.release(holder, id));
+        leases.into_iter().for_each(|id| _ = self.release(holder, id));
         if self.sessions.remove(&holder).is_some_and(|session| session.state == State::Reclaiming) {
             self.reclaiming -= 1;
         }
         assert!(
-            !self.is_empty() || (self.leases, self.reclaiming, self.holders.len()) == (0, 0, 0),
+            !self.is_empty()
+                || [
+                    self.leases,
+                    self.reclaiming,
+                    self.holders.0.len(),
+                    self.writers.0.len(),
+                    self.recalled.len()
+                ] == [0; 5],
             "a lease, or the wait for a reclaim, has outlived its session"
         );
     }
@@ -343,17 +375,27 @@ impl Table {
         }
     }
 
-    /// Recalls a lease, and keeps its key from being leased in a mode from `refused` on.
-    fn recall(&mut self, holder: Holder, id: u64, refused: Mode, now: Time) {
+    /// The sessions that have got a recall since the last call.
+    pub(super) fn take_told(&mut self) -> Vec<Holder> {
+        std::mem::take(&mut self.to_tell)
+    }
+
+    fn recall(&mut self, holder: Holder, id: u64, now: Time) -> &Key {
         let session = self.sessions.get_mut(&holder).expect("a session");
         let (expiry, lease) = (session.expiry(), session.leases.get_mut(&id).expect("a lease"));
-        let is_new = lease.recalled.is_none();
-        if is_new {
+        if lease.recalled.is_none() {
             lease.recalled = Some((now, expiry));
             session.recalls.push_back(id);
+            self.recalled.insert((holder, id));
+            self.to_tell.push(holder);
         }
+        &lease.key
+    }
+
+    /// Keeps a key from being leased in a mode from `refused` on.
+    fn contend(&mut self, place: (Uuid, Key), refused: Mode, now: Time) {
         let fresh = Contention { until: now, backoff: BACKOFF_MIN / 2, refused };
-        let known = self.contended.entry((holder.0, lease.key.clone())).or_insert(fresh);
+        let known = self.contended.entry(place).or_insert(fresh);
         if now >= known.until {
             (known.backoff, known.refused) = (BACKOFF_MAX.min(2 * known.backoff), refused);
         }
@@ -372,14 +414,19 @@ impl Table {
             is_admitted = false;
         }
         let key = Key { object: access.object.to_bytes(), dkey: Some(access.dkey.to_vec()) };
-        for (other, id) in self.overlapping(container, &key) {
-            let holder = (container, other);
-            if other != handle && (changes && !passes_readers || self.lease(holder, id).mode == Mode::Write) {
-                self.recall(holder, id, if changes { Mode::Read } else { Mode::Write }, now);
-                is_admitted = false;
+        let others = self
+            .in_the_way(container, &key, changes && !passes_readers)
+            .filter(|(other, _)| *other != handle);
+        // They cover the dkey, or the whole document.
+        let mut contended: Option<Key> = None;
+        for (other, id) in Vec::from_iter(others) {
+            let leased = self.recall((container, other), id, now);
+            if contended.as_ref() != Some(leased) {
+                let leased = contended.insert(leased.clone()).clone();
+                self.contend((container, leased), if changes { Mode::Read } else { Mode::Write }, now);
             }
         }
-        is_admitted
+        is_admitted && contended.is_none()
     }
 
     /// Recalls all write leases of a container, and returns them. `None`: a mount has yet to say which it holds.
@@ -388,23 +435,21 @@ impl Table {
         if writers.map(|(_, session)| *session.awaited.get_or_insert(now)).count() > 0 {
             return None;
         }
-        let mut recalled = Vec::new();
-        for (holder, session) in self.sessions.range_mut((container, Uuid::nil())..=(container, Uuid::max()))
-        {
-            let expiry = session.expiry();
-            for (id, lease) in session.leases.iter_mut().filter(|(_, lease)| lease.mode == Mode::Write) {
-                if lease.recalled.is_none() {
-                    lease.recalled = Some((now, expiry));
-                    session.recalls.push_back(*id);
-                }
-                recalled.push((*holder, *id));
-            }
-        }
+        let first = (container, Key { object: [0; 24], dkey: None });
+        let leases = self
+            .writers
+            .0
+            .range(first..)
+            .take_while(|((of, _), _)| *of == container)
+            .flat_map(|(_, leases)| leases);
+        let recalled = Vec::from_iter(leases.map(|(handle, id)| ((container, *handle), *id)));
+        recalled.iter().for_each(|(holder, id)| _ = self.recall(*holder, *id, now));
         Some(recalled)
     }
 
-    pub(super) fn has_lease(&self, holder: Holder, id: u64) -> bool {
-        self.sessions.get(&holder).is_some_and(|session| session.leases.contains_key(&id))
+    /// What a lease covers, while it lasts.
+    pub(super) fn key_of(&self, holder: Holder, id: u64) -> Option<&Key> {
+        Some(&self.sessions.get(&holder)?.leases.get(&id)?.key)
     }
 
     /// The answer to [`Action::Ask`].
@@ -423,15 +468,14 @@ impl Table {
     /// Ends what has run out. Also returns whether anything is waited for, so that the next tick is due soon.
     pub(super) fn tick(&mut self, now: Time) -> (Vec<Action>, bool) {
         self.contended.retain(|_, known| now < known.until + known.backoff);
-        let (mut actions, mut run_out, mut ended, mut is_busy) =
-            (Vec::new(), Vec::new(), Vec::new(), self.reclaiming > 0);
+        let (mut actions, mut ended, is_busy) =
+            (Vec::new(), Vec::new(), self.reclaiming > 0 || !self.recalled.is_empty());
+        let has_run_out = |(holder, id): &(Holder, u64)| {
+            let lease = &self.sessions[holder].leases[id];
+            lease.mode == Mode::Read && lease.recalled.is_some_and(|(_, expiry)| now >= expiry)
+        };
+        let run_out = Vec::from_iter(self.recalled.iter().copied().filter(has_run_out));
         for (holder, session) in &mut self.sessions {
-            for (id, lease) in &session.leases {
-                is_busy |= lease.recalled.is_some();
-                if lease.mode == Mode::Read && lease.recalled.is_some_and(|(_, expiry)| now >= expiry) {
-                    run_out.push((*holder, *id));
-                }
-            }
             if now < session.expiry() {
                 continue;
             }
@@ -448,7 +492,7 @@ impl Table {
                 actions.push(Action::Ask { holder: *holder, evict });
             }
         }
-        run_out.into_iter().for_each(|(holder, id)| self.release(holder, id));
+        run_out.into_iter().for_each(|(holder, id)| _ = self.release(holder, id));
         ended.iter().for_each(|holder| self.end(*holder));
         actions.extend(ended.into_iter().map(Action::Store));
         (actions, is_busy)

@@ -72,9 +72,9 @@ impl Unread {
     }
 
     /// To be called in the step of each read of a document.
-    pub fn disarm(&self, container: Uuid, request: &ObjectRequest<'_>) {
+    pub fn disarm(&self, container: Uuid, document: ObjectId, dkey: &[u8]) {
         for armed in self.0.borrow_mut().iter_mut().filter(|armed| !armed.is_empty()) {
-            armed.remove(&slot_of(container, request.object(), request.dkey()));
+            armed.remove(&slot_of(container, document, dkey));
         }
     }
 

@@ -6,9 +6,9 @@ use std::{
     rc::{Rc, Weak},
 };
 
-use daos_dsm::rpc::object::ObjectRequest;
 use daos_dsm_base::refusal::Refusal;
 use daos_dsm_target::UseTable;
+use daos_types::ObjectId;
 use daos_xstream::{Env, rpc::Status};
 use uuid::Uuid;
 
@@ -31,9 +31,9 @@ impl UseTable for Tables {
         vpools.insert(pool, Rc::downgrade(&self));
     }
 
-    fn before_read(&self, container: Uuid, request: &ObjectRequest<'_>) {
+    fn before_read(&self, container: Uuid, document: ObjectId, dkey: &[u8]) {
         if !self.unread.is_empty() && (self.notices_readers)() {
-            self.unread.disarm(container, request);
+            self.unread.disarm(container, document, dkey);
         }
     }
 }
