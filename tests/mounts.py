@@ -1,12 +1,14 @@
 """File systems and their mounts, for tests. The fixture `home` of `conftest.py` gives a `Home`."""
 
+import json
 import os
 import signal
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 from cluster import TIMEOUT_SECONDS, Engine, detach_everywhere, wait_until
 
@@ -14,6 +16,11 @@ from cluster import TIMEOUT_SECONDS, Engine, detach_everywhere, wait_until
 def server_of(keeper: int) -> int:
     """The process that does the work of a `dfuse`."""
     return int(Path(f"/proc/{keeper}/task/{keeper}/children").read_text().split()[0])
+
+
+def state(root: Path) -> Any:
+    """What a mount says of itself."""
+    return json.loads(os.getxattr(root, "user.daos.mount"))
 
 
 class Home:
@@ -27,15 +34,17 @@ class Home:
         self.processes: dict[Path, subprocess.Popen[bytes]] = {}
         engine.run("daos", "container", "create", "tank", self.label, "--type", "POSIX")
 
-    def mount(self, *options: str, old_kernel: bool = False, mounter: int = 0, program: Path | str = "dfuse") -> Path:
-        """Mounts it once more. With `old_kernel` files go through the page cache, as before Linux 6.6.
+    def mount(
+        self, *options: str, old_kernel: bool = False, mounter: int = 0, program: Path | str = "dfuse", path: str = ""
+    ) -> Path:
+        """Mounts it once more, or its folder `path`. With `old_kernel` the mount does without what Linux 6.1 lacks.
 
         `mounter` is the real user ID of `dfuse`, whom the kernel names as the mount's user.
         """
         point = self.engine.folder.parent / f"mount-{time.monotonic_ns()}"
         point.mkdir()
         mode = ["--write-back"] if self.writes_back else []
-        command = [str(program), "--foreground", *mode, *options, f"tank/{self.label}", str(point)]
+        command = [str(program), "--foreground", *mode, *options, f"tank/{self.label}{path}", str(point)]
         if mounter:
             command = ["setpriv", f"--ruid={mounter}", f"--rgid={mounter}", "--clear-groups", *command]
         environment = {**self.engine.environment, **({"DFUSE_OLD_KERNEL": "1"} if old_kernel else {})}
@@ -53,6 +62,19 @@ class Home:
 
     def server(self, point: Path) -> int:
         return server_of(self.processes[point].pid)
+
+    def kill_server(self, point: Path, which: signal.Signals = signal.SIGKILL) -> None:
+        """Kills the server of a mount, and returns when its successor answers."""
+        before = state(point)
+        os.kill(before["pid"], which)
+
+        def has_restarted() -> bool:
+            # Without the kernel's help, a call that the server has read fails.
+            with suppress(ConnectionAbortedError):
+                return bool(state(point)["restarts"] > before["restarts"])
+            return False
+
+        wait_until("another server answers", has_restarted)
 
     @contextmanager
     def frozen(self, point: Path) -> Iterator[None]:

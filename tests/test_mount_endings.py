@@ -1,5 +1,6 @@
 """How a mount ends: by signals, at a logout, and when one of its processes is killed."""
 
+import itertools
 import os
 import signal
 import subprocess
@@ -10,7 +11,7 @@ from signal import SIGHUP, SIGKILL, SIGTERM
 
 import pytest
 from cluster import TIMEOUT_SECONDS, frozen, wait_until
-from mounts import Home
+from mounts import Home, state
 
 # One process reads a shared mapping while another writes the file. So the server often makes the kernel drop a page that is being read.
 MAPPING = """
@@ -158,10 +159,12 @@ def waits_for_a_page(server):
     return False
 
 
-@pytest.mark.parametrize("whom", ["keeper", "server", "crash"])
-def test_a_killed_mount_ends_during_an_invalidation(home, whom):
-    home.writes_back = False
+@pytest.mark.parametrize("home", ["default"], indirect=True)
+@pytest.mark.parametrize(("whom", "goes_on"), [("keeper", False), *itertools.product(["server", "crash"], [False, True])])
+def test_a_kill_during_an_invalidation_leaves_no_call_hanging(home, whom, goes_on):
     root = home.mount()
+    for _ in range(0 if goes_on or whom == "keeper" else 2):
+        home.kill_server(root)
     keeper, server = home.processes[root], home.server(root)
     home.engine.run("prlimit", "--core=0", f"--pid={server}")
     command = ["prlimit", "--core=0", sys.executable, "-c", MAPPING, root / "file"]
@@ -174,5 +177,9 @@ def test_a_killed_mount_ends_during_an_invalidation(home, whom):
         os.kill(keeper.pid if whom == "keeper" else server, signal.SIGABRT if whom == "crash" else SIGKILL)
         if whom == "crash":
             os.kill(server, signal.SIGCONT)
-        keeper.wait(30)
-        loads[1].wait(30)
+        if goes_on:
+            wait_until("the dead server has gone", lambda: not Path(f"/proc/{server}").exists())
+            assert state(root)["restarts"] == 1 and (root / "file").read_bytes()
+        else:
+            keeper.wait(30)
+            loads[1].wait(30)

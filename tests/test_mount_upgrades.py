@@ -20,7 +20,7 @@ from pathlib import Path
 import mount_loads as loads
 import pytest
 from cluster import REPOSITORY, TIMEOUT_SECONDS, Engine, frozen, wait_until
-from mounts import Home
+from mounts import Home, state
 
 only_write_back = pytest.mark.parametrize("home", ["write-back"], indirect=True)
 USER = 41007
@@ -45,10 +45,6 @@ def refusal(home, root):
     [row] = attempt(home.engine, root)
     assert row["result"] == "failed" and home.server(root) == server, row
     return row["reason"]
-
-
-def state(root):
-    return json.loads(os.getxattr(root, "user.daos.mount"))
 
 
 class Program:

@@ -15,7 +15,8 @@ use rustix::fs::{Mode, OFlags};
 use crate::{fault::Fault, library};
 
 const ATTRIBUTE: &str = "user.daos";
-const VALUE_BYTES_MAX: usize = 256;
+/// It may end with the path of a mounted subfolder.
+const VALUE_BYTES_MAX: usize = 256 + daos::fs::PATH_BYTES_MAX;
 const FUSE_SUPER_MAGIC: u32 = 0x6573_5546;
 
 /// The attribute of one file or folder.

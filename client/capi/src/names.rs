@@ -84,7 +84,8 @@ impl Named {
             let named = Self::parse(marker.value.strip_prefix(b"DAOS.POSIX://").ok_or(Fault::INVAL)?)?;
             marker.check(parent, (&named.pool, &named.container))?;
             let rest = path.strip_prefix(parent).map_err(|_| Fault::INVAL)?.as_os_str().as_bytes();
-            let rest = (!rest.is_empty()).then(|| [b"/", rest].concat());
+            let parts = [named.rest, (!rest.is_empty()).then(|| [b"/", rest].concat())];
+            let rest = parts.into_iter().flatten().reduce(|folder, rest| [folder, rest].concat());
             return Ok(Self { rest, ..named });
         }
         Err(Fault::Posix(libc::ENODATA))

@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //!
-//! * The process that is started is the [`keeper`](process::keeper). Its child, the server, does the work, and can be replaced under the mount.
+//! * The process that is started is the [`keeper`](process::keeper). Its child, the server, does the work, and can be replaced under the mount, also after a crash.
 //! * One thread of the server runs the client all the time, and reads and answers the kernel's requests. It never blocks in the kernel.
 //!   Data threads only move bytes for it.
 //! * What a call has acknowledged is on media, unless the mount has `--write-back`. The NFS server gets what it takes for stable.

@@ -37,13 +37,33 @@ pub(super) struct Remote {
     pub mounter: Option<Identity>,
     /// The root of that mount.
     pub mount: Option<PathBuf>,
+    /// The path of the subfolder that it shows; empty for the whole container.
+    pub shown: String,
+    /// The subfolder from which `path` counts, if not from the container's root.
+    pub base: String,
+}
+
+/// What a path has behind that of a folder, if it is the folder's or lies below it.
+pub(super) fn below<'a>(folder: &str, path: &'a [u8]) -> Option<&'a [u8]> {
+    path.strip_prefix(folder.as_bytes()).filter(|rest| rest.is_empty() || rest.starts_with(b"/"))
 }
 
 impl Remote {
     /// A path of the container as the caller would name it on its mount. Without one it stays as it is.
     pub fn local(&self, path: &[u8]) -> Vec<u8> {
-        let root = self.mount.as_ref().map_or(&[][..], |root| root.as_os_str().as_encoded_bytes());
-        [root.strip_suffix(b"/").unwrap_or(root), path].concat()
+        let (Some(root), Some(rest)) = (&self.mount, below(&self.shown, path)) else { return path.to_vec() };
+        let root = root.as_os_str().as_encoded_bytes();
+        [root.strip_suffix(b"/").unwrap_or(root), rest].concat()
+    }
+
+    /// The same place, with paths that count from the root of its mount.
+    pub fn seen_from_mount(&self) -> Self {
+        Self {
+            path: self.path[self.shown.len()..].to_owned(),
+            shown: String::new(),
+            base: self.shown.clone(),
+            ..self.clone()
+        }
     }
 
     /// Opens the container, with no more rights than the user whose mount has named it.
@@ -123,6 +143,8 @@ impl FromStr for Remote {
             path: format!("/{path}"),
             mounter: None,
             mount: None,
+            shown: String::new(),
+            base: String::new(),
         })
     }
 }

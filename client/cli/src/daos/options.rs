@@ -176,7 +176,9 @@ fn place_on_mount(text: &str, whole: &Path) -> Result<Remote, Failure> {
         }
         if let (Some(container), Ok(inside)) = (state["container"].as_str(), whole.strip_prefix(root)) {
             let place = format!("daos://{container}/{}", inside.display()).parse()?;
-            return Ok(Remote { mounter: Some(mounter), mount: Some(root.to_owned()), ..place });
+            let shown =
+                container.match_indices('/').nth(1).map_or("", |(slash, _)| &container[slash..]).to_owned();
+            return Ok(Remote { mounter: Some(mounter), mount: Some(root.to_owned()), shown, ..place });
         }
     }
     text.parse()

@@ -65,7 +65,15 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
 /// about to start.
 pub async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
     let (root, known) = (root.clone(), tree.root_seen.borrow().clone());
-    let stat = async move { root.view.fs.stat(&root.node()).await };
+    let stat = async move {
+        match root.view.fs.stat(&root.node()).await {
+            // It is a subfolder, and was moved.
+            Err(FsError::NotFound(_)) if root.view.locate_root().await.is_ok() => {
+                root.view.fs.stat(&root.node()).await
+            }
+            seen => seen,
+        }
+    };
     let seen = match known {
         None => stat.await?,
         Some(known) => {

@@ -15,7 +15,7 @@ use crate::{
     errors::{EINTR, EIO, Refused},
     fuse::{
         Arguments, Request,
-        abi::{InHeader, opcode},
+        abi::{InHeader, UNIQUE_RESEND, opcode},
     },
     state::{callers, nodes::ROOT},
 };
@@ -54,6 +54,16 @@ impl Call {
 
     pub fn header(&self) -> &InHeader {
         &self.request.header
+    }
+
+    /// No other request of the mount has it. One that is sent again keeps it.
+    pub fn number(&self) -> u64 {
+        self.header().unique & !UNIQUE_RESEND
+    }
+
+    /// Whether a killed server has read it, and may have carried it out.
+    pub fn is_resent(&self) -> bool {
+        self.header().unique & UNIQUE_RESEND != 0
     }
 
     /// The number of the node that the request is about.

@@ -6,7 +6,7 @@ use daos::{FsError, fs::Seek};
 use rustix::fs::{FallocateFlags, OFlags};
 
 use crate::{
-    calls::{Call, appends, flags, mapped_writes, privileges, quotas},
+    calls::{Call, appends, files, flags, mapped_writes, privileges, quotas},
     errors::{EINVAL, EIO, ENOSPC, ENXIO, EOPNOTSUPP, EPERM, ESTALE},
     fuse::abi::{
         FSYNC_FDATASYNC, FallocateIn, FsyncIn, LseekIn, SizeOut, TRANSFER_LOCKOWNER, TransferIn, WRITE_CACHE,
@@ -26,7 +26,7 @@ fn bytes_of(asked: &TransferIn) -> Range<u64> {
 
 pub async fn read(tree: &Tree, call: &Call) -> Outcome {
     let asked: TransferIn = call.arguments().take()?;
-    let file = OpenFile::get(tree, asked.handle)?;
+    let file = files::to_read(tree, call, asked.handle).await?;
     let transfer = if asked.transfer_flags & TRANSFER_LOCKOWNER == 0 {
         file.entry.pages.note_filled();
         let transfer = tree.transfers.begin(file.entry.number, Route::Cache, bytes_of(&asked)).await;
@@ -70,6 +70,9 @@ pub async fn write(tree: &Tree, call: &Call) -> Outcome {
         false => None,
     };
     let appends = !is_mapped && appends::is_append(tree, call, &file, &asked).await?;
+    if appends && call.is_resent() {
+        return Err(EIO);
+    }
     let extends = entry.pages.size.may_be(asked.offset) || bytes_of(&asked).end > entry.pages.size.newest();
     match (appends, has_append_flag) {
         (true, false) => Box::pin(quotas::check_append(tree, entry, asked.size.into())).await?,
@@ -114,7 +117,7 @@ fn stored(synced: Result<(), FsError>) -> Outcome {
 
 pub async fn sync(tree: &Tree, call: &Call) -> Outcome {
     let asked: FsyncIn = call.arguments().take()?;
-    let file = OpenFile::get(tree, asked.handle)?;
+    let file = files::to_read(tree, call, asked.handle).await?;
     stored(file.fs().sync(&file.node, asked.flags & FSYNC_FDATASYNC != 0).await)
 }
 
@@ -170,6 +173,7 @@ pub async fn seek(tree: &Tree, call: &Call) -> Outcome {
         SEEK_HOLE => Seek::Gap,
         _ => return Err(EINVAL),
     };
-    let (file, from) = (OpenFile::get(tree, asked.handle)?, u64::try_from(asked.offset).map_err(|_| ENXIO)?);
+    let (file, from) =
+        (files::to_read(tree, call, asked.handle).await?, u64::try_from(asked.offset).map_err(|_| ENXIO)?);
     Ok(Reply::of(&file.fs().seek(&file.node, from, wanted).await?.ok_or(ENXIO)?))
 }

@@ -101,7 +101,7 @@ async fn known(tree: &Tree, number: u64) -> Outcome {
     let entry = tree.nodes.get(number)?;
     let seen = entry.view.fs.stat(&entry.node()).await?;
     // The kernel may have forgotten it meanwhile.
-    tree.nodes.get(number)?.count_lookup();
+    tree.nodes.count_lookup(&*tree.nodes.get(number)?);
     Ok(Reply::entry(&answers::named(tree, &entry, &seen, Time(0))))
 }
 
@@ -150,7 +150,7 @@ async fn follow(tree: &Tree, number: u64, trusts_kernel: bool) -> Result<Result<
     }
     let (top, mut last) = (tree.session().top.clone(), None::<Found>);
     for (number, name) in way.into_iter().rev().filter(|(_, name)| !name.is_empty()) {
-        let folder = last.as_ref().map_or_else(|| top.fs.root(), |found| found.node.clone());
+        let folder = last.as_ref().map_or_else(|| top.root(), |found| found.node.clone());
         let (node, seen) = match top.fs.lookup(&folder, &name).await {
             Ok((Some((node, seen)), _)) if lasting_number(node.object()) == number => (node, seen),
             Ok(_) | Err(FsError::NotFound(_) | FsError::NotADirectory(_)) => return Ok(Err(number)),
@@ -174,7 +174,7 @@ async fn scan(tree: &Tree, earlier: Option<Scanned>) -> Result<Scanned, Refused>
         (None, None) => session.container.settle(None).await?,
     };
     let fs = session.container.mount_at(epoch).await?;
-    let root = fs.root().object();
+    let root = session.top.root().object();
     let (since, mut census) =
         earlier.map_or_else(|| (Epoch::ZERO, Census::default()), |last| (last.epoch, last.census));
     exports.full_scans.update(|scans| scans + u64::from(since == Epoch::ZERO));

@@ -71,22 +71,37 @@ async fn open_once(tree: &Tree, call: &Call) -> Outcome {
         // Another mount may have set one.
         entry.lacks_capability.set(false);
     }
-    let opened = begin(tree, &entry, &seen, flags).await;
+    let opened = begin(tree, call, &entry, &seen, flags).await;
     Ok(Reply { opened: Some(Opened::File(opened.handle)), ..Reply::of(&opened) })
 }
 
 /// Makes a description of a file that the library has just opened.
-pub async fn begin(tree: &Tree, entry: &Rc<Entry>, seen: &Seen, flags: OFlags) -> OpenOut {
+pub async fn begin(tree: &Tree, call: &Call, entry: &Rc<Entry>, seen: &Seen, flags: OFlags) -> OpenOut {
     if entry.opens.replace(entry.opens.get() + 1) == 0 {
         entry.regrowth.expire(tree.now());
     }
     let (caching, writes) = (pages::open(tree, entry, seen, flags).await, writes(flags));
-    let node = entry.node();
-    let handle =
-        tree.files.insert(OpenFile { entry: entry.clone(), version: node.version(), node, flags, caching });
+    let handle = call.number();
+    tree.files
+        .insert(handle, OpenFile::new(entry, entry.node(), flags, caching))
+        .record(&tree.ledger, handle);
     // Closing any descriptor ends the `fcntl` locks of its process, and only `FLUSH` tells of that.
     let needs_flush = writes || tree.features.has(feature::POSIX_LOCKS);
     OpenOut { handle, flags: caching | if needs_flush { 0 } else { FOPEN_NOFLUSH }, unused: 0 }
+}
+
+/// The description of a call that changes nothing. On a mount [without opens](Tree::is_without_opens) the kernel has none.
+pub async fn to_read(tree: &Tree, call: &Call, handle: u64) -> Result<Rc<OpenFile>, Refused> {
+    if handle != 0 {
+        return OpenFile::get(tree, handle);
+    }
+    let entry = tree.nodes.get(call.node())?;
+    let node = entry.node();
+    // It stays open while it has its node, and so keeps what is read ahead. No engine knows of open files of the past.
+    if !node.is_open() {
+        entry.view.fs.open(&node).await?;
+    }
+    Ok(Rc::new(OpenFile::new(&entry, node, OFlags::RDONLY, 0)))
 }
 
 /// A descriptor is being closed, and the program waits.
@@ -108,6 +123,7 @@ pub async fn release(tree: &Tree, call: &Call) -> Outcome {
 
 pub async fn close(tree: &Tree, handle: u64) -> Result<(), Refused> {
     let Some(file) = tree.files.remove(handle) else { return Ok(()) };
+    tree.ledger.free(file.slot.take());
     file.entry.pages.close(file.flags, file.caching);
     if !file.entry.pages.may_be_mapped() {
         tree.originals.end(file.entry.number);

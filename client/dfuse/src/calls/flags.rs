@@ -108,6 +108,7 @@ async fn set(tree: &Tree, call: &Call, flags: u32) -> Result<(), Refused> {
     changes.file_flags = Some(flags);
     let seen = entry.view.fs.change(&entry.node(), changes).await.map_err(stale_if_gone)?;
     entry.access.set(Access::of(&seen.inode));
+    tree.nodes.record(&entry);
     // For the time of the change.
     tree.invalidator.drop_attributes(entry.number).await;
     Ok(())

@@ -14,11 +14,14 @@ use daos_xstream::{Class, Either, Env, Spawn, race, sync::Notify};
 use rustix::io::Errno;
 
 use crate::{
-    calls::{Call, attributes, data, files, flags, listing, locks, making, names, nfs, space, usage, xattrs},
-    errors::{EAGAIN, EIO, ENOSYS, ESTALE, PARKED, Refused},
+    calls::{
+        Call, attributes, data, files, flags, listing, locks, making, names, nfs, resent, space, usage,
+        xattrs,
+    },
+    errors::{EAGAIN, EINTR, EIO, ENOSYS, ESTALE, PARKED, Refused},
     fuse::{
         Device, Malformed, Received, Request,
-        abi::{ForgetOne, opcode},
+        abi::{ForgetOne, feature, opcode},
     },
     log::warn,
     process::relay::Relay,
@@ -26,6 +29,7 @@ use crate::{
         answers::{Opened, Outcome, Reply},
         nodes::ROOT,
         parking::Parked,
+        requests::Requests,
         tree::Tree,
     },
 };
@@ -47,6 +51,7 @@ pub struct Kernel {
     /// Signals `end`, an empty `waiting` after it, and the end of a call that was given up.
     changed: Notify,
     has_ended: Cell<bool>,
+    requests: Requests,
 }
 
 impl Kernel {
@@ -62,6 +67,7 @@ impl Kernel {
             end: RefCell::default(),
             changed: Notify::new(),
             has_ended: Cell::new(false),
+            requests: Requests::default(),
         });
         let taker = kernel.clone();
         kernel.relay.start(Rc::new(move |received| taker.take(received)))?;
@@ -96,6 +102,11 @@ impl Kernel {
 
     /// Begins requests that were parked.
     pub fn run(self: &Rc<Self>, parked: Vec<Parked>) {
+        if let Some(last) = parked.last() {
+            self.note_read(last.request.header.unique, || {
+                parked.iter().map(|parked| parked.request.header.unique).collect()
+            });
+        }
         for Parked { request, is_interrupted, had_no_locks } in parked {
             let call = Rc::new(Call::new(request, self.tree.now()));
             call.had_no_locks.set(had_no_locks);
@@ -106,12 +117,30 @@ impl Kernel {
         }
     }
 
+    /// `parked` gives the numbers of the requests that have not begun.
+    #[inline]
+    fn note_read(&self, unique: u64, parked: impl FnOnce() -> Vec<u64>) {
+        if !self.tree.features.has(feature::HAS_RESEND) {
+            let waiting =
+                || Vec::from_iter(self.waiting.borrow().keys().copied()).into_iter().chain(parked());
+            self.requests.note(&self.tree.ledger, unique, waiting);
+        }
+    }
+
     fn arrive(self: &Rc<Self>, request: Request) {
+        // An interrupt has the number of its call, and a bit more.
+        if request.header.opcode != opcode::INTERRUPT {
+            self.note_read(request.header.unique, || self.tree.parking.numbers());
+        }
         match request.header.opcode {
             // These take no answer, so a malformed one cannot be refused.
             opcode::FORGET | opcode::BATCH_FORGET | opcode::INTERRUPT => drop(self.note(&request)),
             _ if self.tree.parking.is_on() => self.tree.parking.add(request, false),
-            _ => self.dispatch(Rc::new(Call::new(request, self.tree.now()))),
+            _ => {
+                let now = self.tree.now();
+                self.tree.nodes.rest_some(now);
+                self.dispatch(Rc::new(Call::new(request, now)));
+            }
         }
     }
 
@@ -140,6 +169,10 @@ impl Kernel {
             opcode::SETATTR => self.start(call, attributes::set),
             opcode::READLINK => self.start(call, attributes::readlink),
             opcode::ACCESS => self.start(call, attributes::access),
+            // The kernel then sends neither again.
+            opcode::OPEN | opcode::FLUSH if self.tree.is_without_opens => {
+                self.refuse(call.header().unique, ENOSYS);
+            }
             opcode::OPEN => self.start(call, files::open),
             opcode::FLUSH => self.start(call, files::flush),
             opcode::RELEASE => self.start(call, files::release),
@@ -164,15 +197,34 @@ impl Kernel {
         }
     }
 
-    fn note(&self, request: &Request) -> Result<(), Malformed> {
+    /// The kernel takes back lookups of a node.
+    fn forget(self: &Rc<Self>, number: u64, lookups: u64) {
+        let Some(entry) = self.tree.forget(number, lookups).filter(|entry| entry.opens.get() > 0) else {
+            return;
+        };
+        // A killed server has taken their `RELEASE` with it.
+        let kernel = self.clone();
+        self.under_way.update(|calls| calls + 1);
+        self.tree.env.scheduler().spawn(Class::Foreground, "close forgotten files", async move {
+            let tree = &*kernel.tree;
+            for handle in tree.files.all() {
+                if tree.files.get(handle).is_ok_and(|file| Rc::ptr_eq(&file.entry, &entry)) {
+                    let _ = files::close(tree, handle).await;
+                }
+            }
+            kernel.under_way.update(|calls| calls - 1);
+        });
+    }
+
+    fn note(self: &Rc<Self>, request: &Request) -> Result<(), Malformed> {
         let mut arguments = request.arguments();
         match request.header.opcode {
-            opcode::FORGET => self.tree.forget(request.header.node, arguments.take()?),
+            opcode::FORGET => self.forget(request.header.node, arguments.take()?),
             opcode::BATCH_FORGET => {
                 let [count, _]: [u32; 2] = arguments.take()?;
                 for _ in 0..count {
                     let ForgetOne { node, lookups } = arguments.take()?;
-                    self.tree.forget(node, lookups);
+                    self.forget(node, lookups);
                 }
             }
             _ => {
@@ -184,7 +236,8 @@ impl Kernel {
                     None if self.relay.may_be_late() || self.under_way.get() > waiting.len() => {
                         self.refuse(request.header.unique, EAGAIN);
                     }
-                    None => {}
+                    // It has its answer, unless a killed server has read it and left no record.
+                    None => drop(self.refuse(unique, EINTR)),
                 }
             }
         }
@@ -198,8 +251,11 @@ impl Kernel {
             let tree = &*kernel.tree;
             let work = pin!(async {
                 // After an eviction all other nodes are stale, so the kernel comes back to the root.
-                if call.node() == ROOT && tree.session().is_lost() {
+                if (call.node() == ROOT || tree.is_without_opens) && tree.session().is_lost() {
                     Box::pin(tree.reconnect()).await?;
+                }
+                if call.is_resent() {
+                    Box::pin(resent::admit(tree, &call)).await?;
                 }
                 while kernel.follows_given_up(&call) && !call.is_given_up() {
                     kernel.changed.notified().await;

@@ -7,7 +7,7 @@
 //!   further back reads from the beginning again, and skips.
 //! * Attributes are looked up by the request that gives them: the kernel takes them for those of now.
 
-use std::cell::RefCell;
+use std::{cell::RefCell, rc::Rc};
 
 use daos::{Epoch, FsError, fs::Kind};
 use daos_xstream::{Time, join_all};
@@ -15,8 +15,8 @@ use zerocopy::IntoBytes;
 
 use crate::{
     calls::{Call, past},
-    errors::{ESTALE, Refused},
-    fuse::abi::{Dirent, EntryOut, OpenOut, TransferIn, opcode},
+    errors::{EIO, ESTALE, Refused},
+    fuse::abi::{Dirent, EntryOut, FOPEN_CACHE_DIR, FOPEN_KEEP_CACHE, OpenOut, TransferIn, opcode},
     state::{
         answers::{
             Opened, Outcome, Reply, {self},
@@ -71,15 +71,28 @@ impl Page {
 }
 
 pub async fn open(tree: &Tree, call: &Call) -> Outcome {
-    let handle = tree.listings.insert(match call.node() {
+    let handle = call.number();
+    let is_past = matches!(&*begin(tree, call, handle).await?, Listing::Folder(folder, _) if folder.view.epoch.is_some());
+    let flags = if is_past { FOPEN_CACHE_DIR | FOPEN_KEEP_CACHE } else { 0 };
+    Ok(Reply { opened: Some(Opened::Folder(handle)), ..Reply::of(&OpenOut { handle, flags, unused: 0 }) })
+}
+
+async fn begin(tree: &Tree, call: &Call, handle: u64) -> Result<Rc<Listing>, Refused> {
+    let listing = match call.node() {
         SNAPSHOTS => Listing::Snapshots(Box::pin(past::list(tree)).await?),
         number => {
             let folder = tree.nodes.get(number)?;
             past::check_owner(tree, call, &folder).await?;
             Listing::Folder(folder, RefCell::new(Window::beginning()))
         }
-    });
-    Ok(Reply { opened: Some(Opened::Folder(handle)), ..Reply::of(&OpenOut { handle, ..OpenOut::default() }) })
+    };
+    Ok(tree.listings.insert(handle, listing))
+}
+
+/// The listing of a folder that a killed server has opened. Counting names again would skip some if others were removed.
+async fn begin_again(tree: &Tree, call: &Call, asked: &TransferIn) -> Result<Rc<Listing>, Refused> {
+    let is_past = tree.nodes.get(call.node()).is_ok_and(|folder| folder.view.epoch.is_some());
+    if asked.offset > OWN_NAMES && !is_past { Err(EIO) } else { begin(tree, call, asked.handle).await }
 }
 
 pub async fn release(tree: &Tree, call: &Call) -> Outcome {
@@ -89,7 +102,10 @@ pub async fn release(tree: &Tree, call: &Call) -> Outcome {
 
 pub async fn read(tree: &Tree, call: &Call) -> Outcome {
     let asked: TransferIn = call.arguments().take()?;
-    let listing = tree.listings.get(asked.handle)?;
+    let listing = match tree.listings.get(asked.handle) {
+        Ok(listing) => listing,
+        Err(_) => Box::pin(begin_again(tree, call, &asked)).await?,
+    };
     let has_entries = call.header().opcode == opcode::READDIRPLUS;
     let mut page = Page { body: Vec::new(), lookups: Vec::new(), room: asked.size as usize, has_entries };
     let (own, parent) = match &*listing {
@@ -135,9 +151,12 @@ async fn read_folder(
         let next = window.borrow_mut().advance(offset);
         if let Some(anchor) = next {
             let fetched = view.fs.list(&node, &anchor).await?;
+            // A page that is skipped needs no attributes.
+            let is_wanted = offset < window.borrow().first + fetched.items.len() as u64;
+            let nodes = if is_wanted { view.fs.preload(&node, &fetched.items).await } else { Vec::new() };
             let mut window = window.borrow_mut();
             window.names.extend(fetched.items);
-            window.next = fetched.next;
+            (window.next, window.nodes) = (fetched.next, nodes);
             continue;
         }
         let names: Vec<Vec<u8>> =
@@ -155,7 +174,7 @@ async fn read_folder(
         }
         for ((name, (found, until)), offset) in names.iter().zip(found).zip(offset..) {
             let Some((node, seen)) = found else { continue };
-            page.add(offset, name, (ino_of(view, &seen.inode), seen.inode.kind()), || {
+            page.add(offset, name, (ino_of(view, seen.inode.object), seen.inode.kind()), || {
                 let entry = tree.nodes.found(view, node, &seen.inode, Some((folder.number, name.clone())));
                 answers::named(tree, &entry, &seen, until)
             });
@@ -172,7 +191,7 @@ async fn read_snapshots(tree: &Tree, snapshots: &[(Vec<u8>, Epoch)], from: u64, 
         }
         // It may have been destroyed meanwhile.
         if let Ok((view, seen)) = past::root_of(tree, Past::Snapshot(*epoch)).await {
-            let identity = (ino_of(&view, &seen.inode), Kind::Directory);
+            let identity = (ino_of(&view, seen.inode.object), Kind::Directory);
             page.add(offset, name, identity, || past::found(tree, &view, &seen));
         }
     }

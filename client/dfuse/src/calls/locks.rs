@@ -78,7 +78,10 @@ pub async fn set(tree: &Tree, call: &Call) -> Outcome {
     // Noted before: if the answer is lost the lock may be there.
     locks.remove(owner);
     locks.owners.borrow_mut().push((owner, asked.handle));
+    // The records name the description.
+    locks.record(&tree.ledger, |_| {});
     acquire(tree, call, &file, (owner, lock), had_locks).await?;
+    locks.record(&tree.ledger, |granted| granted.lock(owner.kind, lock));
     // The caller took it for refused. Unlocking would also end its earlier locks in the range, so those owners keep it until they close.
     if call.is_given_up() && (!had_locks || !locks.has(owner)) {
         unlock(tree, &file, owner, (lock.first, lock.last)).await?;
@@ -146,7 +149,13 @@ async fn unlock(
     owner: Owner,
     (first, last): (u64, u64),
 ) -> Result<(), Refused> {
+    let forget = || {
+        file.entry.locks.record(&tree.ledger, |granted| granted.unlock(owner.kind, owner.id, (first, last)))
+    };
+    forget();
     let unlocked = file.fs().unlock(&file.node, owner.kind, owner.id, first, last).await;
+    // An earlier call of the owner may have got its lock meanwhile.
+    forget();
     tree.unlocks.done.notify_all();
     Ok(unlocked?)
 }

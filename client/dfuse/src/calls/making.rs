@@ -108,7 +108,7 @@ async fn create_or_open(tree: &Tree, call: &Call) -> Outcome {
     if let Some(size) = old_size.filter(|size| *size > seen.inode.size) {
         entry.regrowth.note_cut(size, tree.now());
     }
-    Ok(created(tree, entry, (&seen, Some(until)), flags).await)
+    Ok(created(tree, call, entry, (&seen, Some(until)), flags).await)
 }
 
 /// Opens the file that another mount has just made; `None` if that has gone again. The kernel takes it to be new, and does not check
@@ -157,17 +157,18 @@ pub async fn create_unnamed(tree: &Tree, call: &Call) -> Outcome {
     let (node, seen) = parent.view.fs.create_unnamed(&parent.node(), new).await?;
     let entry = tree.nodes.found(&parent.view, node, &seen.inode, None);
     entry.lacks_capability.set(true);
-    Ok(created(tree, entry, (&seen, None), OFlags::from_bits_retain(asked.flags)).await)
+    Ok(created(tree, call, entry, (&seen, None), OFlags::from_bits_retain(asked.flags)).await)
 }
 
 /// `until` is how long its name is vouched for, if it has one.
 async fn created(
     tree: &Tree,
+    call: &Call,
     entry: Rc<Entry>,
     (seen, until): (&Seen, Option<Time>),
     flags: OFlags,
 ) -> Reply {
-    let opened = files::begin(tree, &entry, seen, flags).await;
+    let opened = files::begin(tree, call, &entry, seen, flags).await;
     let mut named = answers::named(tree, &entry, seen, until.unwrap_or(Time(0)));
     if until.is_none() {
         // No path leads to this dentry. But overlayfs of Linux 6.1 keeps it, and would have its made-up name looked up.

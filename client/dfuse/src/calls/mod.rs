@@ -18,6 +18,7 @@ pub mod nfs;
 pub mod past;
 pub mod privileges;
 pub mod quotas;
+mod resent;
 pub mod space;
 mod undo;
 pub mod usage;

@@ -131,13 +131,13 @@ pub async fn root_of(tree: &Tree, past: Past) -> Result<(Rc<View>, Seen), Refuse
         DaosError::Fs(FsError::NotMountable(_)) if matches!(past, Past::Moment(_)) => ENOENT,
         error => error.into(),
     })?;
-    let seen = view.fs.stat(&view.fs.root()).await?;
+    let seen = view.fs.stat(&view.root()).await?;
     Ok((view, seen))
 }
 
 /// Counts a lookup of that root. Its name is not believed for ever, since a snapshot can be destroyed, and a moment expires.
 pub fn found(tree: &Tree, view: &Rc<View>, seen: &Seen) -> EntryOut {
-    let entry = tree.nodes.found(view, view.fs.root(), &seen.inode, None);
+    let entry = tree.nodes.found(view, view.root(), &seen.inode, None);
     let believed = if view.is_moment { MOMENT_BELIEVED } else { tree.settings.believed };
     let named = answers::entry_out(entry.number, believed, answers::attributes(tree, &entry, seen));
     EntryOut { generation: entry.generation.into(), ..named }

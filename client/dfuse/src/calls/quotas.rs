@@ -13,7 +13,11 @@ use daos_program::usage::{
 use crate::{
     calls::Call,
     errors::{ENODATA, Refused},
-    state::{callers, nodes::Entry, tree::Tree},
+    state::{
+        callers,
+        nodes::{Entry, ROOT},
+        tree::Tree,
+    },
 };
 
 /// Deeper paths are taken for a circle, which moves by other clients can make of what this mount knows.
@@ -22,10 +26,15 @@ const DEPTH_MAX: usize = 4096;
 /// The accounts of an entry that is a folder, and of the folders above it, where it was seen last.
 fn folders(tree: &Tree, entry: &Entry) -> Vec<Account> {
     let parent = |entry: &Entry| tree.nodes.get(entry.place()?.0).ok();
-    let above =
-        successors(parent(entry), |entry| parent(entry)).take(DEPTH_MAX).map(|one| one.node().object());
+    let above = Vec::from_iter(successors(parent(entry), |entry| parent(entry)).take(DEPTH_MAX));
+    let reaches_root = above.last().map_or(entry.number, |top| top.number) == ROOT;
+    let hidden = if reaches_root { entry.view.above_root() } else { Vec::new() };
     let own = (entry.kind == Kind::Directory).then(|| entry.node().object());
-    own.into_iter().chain(above).map(Account::Folder).collect()
+    own.into_iter()
+        .chain(above.iter().map(|one| one.node().object()))
+        .chain(hidden)
+        .map(Account::Folder)
+        .collect()
 }
 
 fn check(
@@ -140,7 +149,8 @@ pub async fn xattr(tree: &Tree, call: &Call, name: &[u8]) -> Result<Vec<u8>, Ref
         let accounts = usage::accounts_of(header.uid, groups, folders(tree, &entry));
         let quotas = files.quotas_of(&accounts).await?;
         let report =
-            usage::report(tree.settings.name(), (&session.container, files), usage::own(quotas)).await?;
+            usage::report(tree.settings.container_name(), (&session.container, files), usage::own(quotas))
+                .await?;
         return Ok(serde_json::to_vec(&report).expect("plain data"));
     };
     if entry.kind != Kind::Directory {

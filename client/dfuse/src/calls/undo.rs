@@ -67,7 +67,7 @@ impl Asker<'_> {
             Question::Removals(only, cursor) => undo::encode(self.removals(only.as_deref(), &cursor).await),
             Question::PathAt(epoch) => {
                 let path = top.files.path_at(&(self.folder.node().object(), epoch), epoch).await;
-                undo::encode(path.map_err(Failure::from))
+                undo::encode(path.map(|path| self.below_root(&path?)).map_err(Failure::from))
             }
             Question::Times(epochs) => {
                 let timeline = container.timeline().await.map_err(Failure::from);
@@ -81,7 +81,12 @@ impl Asker<'_> {
             Question::Versions(path) => undo::encode(self.versions(&path).await),
             Question::Previous(path) => {
                 top.fs.store_all().await;
-                let version = container.previous_version(path.as_bytes(), true).await.map_err(Failure::from);
+                let version = async {
+                    Ok::<_, Failure>(
+                        container.previous_version(self.whole(&path).await?.as_bytes(), true).await?,
+                    )
+                };
+                let version = version.await;
                 undo::encode(
                     version.map(|version| {
                         version.filter(|version| self.owns(version)).map(|version| version.epoch)
@@ -90,6 +95,17 @@ impl Asker<'_> {
             }
             Question::Reach => undo::encode(moments::reach(container).await),
         }
+    }
+
+    /// The container's path for one of the mount.
+    async fn whole(&self, path: &str) -> Result<String, Failure> {
+        Ok(self.session.top.locate_root().await? + path)
+    }
+
+    /// The path within a folder of `.snapshots` for one of the container.
+    fn below_root(&self, path: &[u8]) -> Option<Vec<u8>> {
+        let rest = path.strip_prefix(self.session.path.as_bytes())?;
+        (rest.is_empty() || rest.starts_with(b"/")).then(|| rest.to_vec())
     }
 
     fn owns(&self, version: &FileVersion) -> bool {
@@ -130,7 +146,8 @@ impl Asker<'_> {
     async fn versions(&self, path: &str) -> Result<(String, String), Failure> {
         let Session { container, top, .. } = self.session;
         top.fs.store_all().await;
-        let versions = container.newest_versions(path.as_bytes(), VERSIONS_MAX, true).await?;
+        let versions =
+            container.newest_versions(self.whole(path).await?.as_bytes(), VERSIONS_MAX, true).await?;
         // A file that has another owner now is theirs with all its past.
         let object = |version: &FileVersion| version.inode.as_ref().map(|inode| inode.object);
         let given_away = versions.first().filter(|present| !self.owns(present)).and_then(object);

@@ -76,9 +76,10 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
         CONTAINER if call.node() == ROOT => {
             let session = tree.session();
             let handle = session.container.handle();
-            format!("DAOS.POSIX://{}/{}", handle.pool().pool(), handle.container()).into_bytes()
+            let path = session.top.locate_root().await?;
+            format!("DAOS.POSIX://{}/{}{path}", handle.pool().pool(), handle.container()).into_bytes()
         }
-        STATE if call.node() == ROOT => tree.state(),
+        STATE if call.node() == ROOT => tree.state(&tree.session().top.locate_root().await?),
         // A stored one would make a folder look like the mount of another container.
         STATE => return Err(ENODATA),
         _ if usage::is_xattr(name) => usage::xattr(tree, call, name)?,

@@ -73,6 +73,7 @@ pub mod feature {
     pub const SETXATTR_EXT: u64 = 1 << 29;
     pub const INIT_EXT: u64 = 1 << 30;
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
+    pub const HAS_RESEND: u64 = 1 << 39;
 }
 
 /// Bits of [`SetattrIn::valid`].
@@ -90,6 +91,7 @@ pub mod valid {
 
 pub const FOPEN_DIRECT_IO: u32 = 1 << 0;
 pub const FOPEN_KEEP_CACHE: u32 = 1 << 1;
+pub const FOPEN_CACHE_DIR: u32 = 1 << 3;
 pub const FOPEN_NOFLUSH: u32 = 1 << 5;
 pub const FOPEN_PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
 pub const GETATTR_FH: u32 = 1 << 0;
@@ -103,6 +105,12 @@ pub const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;
 
 pub const NOTIFY_INVAL_INODE: i32 = 2;
 pub const NOTIFY_STORE: i32 = 4;
+pub const NOTIFY_RESEND: i32 = 7;
+
+/// A bit of a request's number: the kernel has sent it before.
+pub const UNIQUE_RESEND: u64 = 1 << 63;
+/// From the number of one request to that of the next.
+pub const UNIQUE_STEP: usize = 2;
 
 /// Declares structures without padding, and checks the size of each.
 macro_rules! messages {

@@ -12,7 +12,7 @@ use daos::Bytes;
 use rustix::io::Errno;
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::abi::{InHeader, OutHeader};
+use super::abi::{InHeader, NOTIFY_RESEND, OutHeader};
 
 /// Most bytes of one read or write of a file.
 pub(super) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
@@ -144,6 +144,11 @@ impl Device {
             Ok(body) => send(self.as_fd(), unique, 0, body),
             Err(number) => send(self.as_fd(), unique, -number, &[]),
         }
+    }
+
+    /// Has the kernel send again what was read and not answered. It takes Linux 6.9.
+    pub fn resend(&self) -> Result<(), Errno> {
+        send(self.as_fd(), 0, NOTIFY_RESEND, &[])
     }
 }
 

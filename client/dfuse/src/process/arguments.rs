@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Parser;
-use daos::{DataThreads, Epoch};
+use daos::{Container, DataThreads, Epoch};
 use daos_program::{durations::seconds_within, output::Failure, system::SystemArguments};
 
 /// Mount the files of a DAOS container.
@@ -11,15 +11,15 @@ use daos_program::{durations::seconds_within, output::Failure, system::SystemArg
 #[command(
     name = "dfuse",
     version,
-    override_usage = "dfuse [OPTIONS] POOL/CONTAINER MOUNTPOINT\n       dfuse --upgrade <MOUNTPOINT...|--all>",
-    after_help = "Try: dfuse tank/home ~/daos\n     dfuse --upgrade ~/daos\n     fusermount3 -u ~/daos\n\n\
+    override_usage = "dfuse [OPTIONS] POOL/CONTAINER[/PATH] MOUNTPOINT\n       dfuse --upgrade <MOUNTPOINT...|--all>",
+    after_help = "Try: dfuse tank/home ~/daos\n     dfuse tank/sets/imagenet ~/data --snapshot v1\n     dfuse --upgrade ~/daos\n     fusermount3 -u ~/daos\n\n\
                   In /etc/fstab: tank/home /srv/home fuse.dfuse _netdev,multi-user,dir=/var/lib/daos 0 0\n\
                   DAOS's own form works too: dfuse MOUNTPOINT POOL CONTAINER"
 )]
 pub struct Dfuse {
     #[command(flatten)]
     pub system: SystemArguments,
-    /// What to mount, and the folder where. With `--upgrade`: mount points, or any paths on the mounts.
+    /// What to mount: a container, or a folder in one. Then the folder where. With `--upgrade`: mount points, or any paths on the mounts.
     #[arg(value_name = "PLACE")]
     pub places: Vec<String>,
     /// Hand mounts over to the program that now has the path by which each was started. Their files stay open, and calls wait for
@@ -127,6 +127,8 @@ pub enum AccessTimes {
 pub struct Mount {
     pub pool: String,
     pub container: String,
+    /// The folder that is mounted, with a slash before each name. It is empty for the container's root.
+    pub path: String,
     pub mountpoint: PathBuf,
     /// What it shows, if not the present.
     pub moment: Option<Moment>,
@@ -176,13 +178,20 @@ impl Dfuse {
             [mountpoint, pool, container] => (Some((pool.as_str(), container.as_str())), mountpoint),
             _ => return Err(wrong(USAGE)),
         };
-        let parts = what.filter(|(pool, container)| !pool.is_empty() && !container.is_empty());
-        let (pool, container) = parts
-            .filter(|(_, container)| !container.contains('/'))
+        let parts = what.map(|(pool, rest)| (pool, rest.split_once('/').unwrap_or((rest, ""))));
+        let (pool, (container, path)) = parts
+            .filter(|(pool, (container, _))| !pool.is_empty() && !container.is_empty())
             .ok_or_else(|| wrong(format!("{:?} names no container: write POOL/CONTAINER", self.places[0])))?;
+        let names = || path.split('/').filter(|name| !matches!(*name, "" | "."));
+        if names().any(|name| name == "..") {
+            return Err(wrong(format!(
+                "{path:?} has \"..\"; name the folder by its path from the container's root"
+            )));
+        }
         let mut mount = Mount {
             pool: pool.to_owned(),
             container: container.to_owned(),
+            path: names().flat_map(|name| ["/", name]).collect(),
             mountpoint: mountpoint.into(),
             moment: (self.epoch.map(|epoch| Moment::Epoch(Epoch(epoch))))
                 .or_else(|| self.snapshot.clone().map(Moment::Snapshot))
@@ -226,8 +235,20 @@ impl Dfuse {
 
 impl Mount {
     /// `POOL/CONTAINER`, as it was typed.
-    pub fn name(&self) -> String {
+    pub fn container_name(&self) -> String {
         format!("{}/{}", self.pool, self.container)
+    }
+
+    /// The same with its path.
+    pub fn name(&self) -> String {
+        self.container_name() + &self.path
+    }
+
+    /// The settings that open this container and epoch again, whatever their names have become.
+    pub fn pinned(&self, container: &Container, epoch: Option<Epoch>) -> Self {
+        let (pool, container) =
+            (container.handle().pool().pool().to_string(), container.handle().container().to_string());
+        Self { pool, container, moment: epoch.map(Moment::Epoch), ..self.clone() }
     }
 
     fn apply(&mut self, option: &str) -> Result<(), Failure> {
@@ -302,6 +323,13 @@ mod tests {
     }
 
     #[test]
+    fn a_path_has_one_form() {
+        let name = |line| mount(line).expect("a mount").name();
+        assert_eq!(["a/b/ /m", "a/b/. /m"].map(name), ["a/b"; 2]);
+        assert_eq!(["a/b/c/d /m", "a/b//c/./d/ /m", "/m a b/c/d"].map(name), ["a/b/c/d"; 3]);
+    }
+
+    #[test]
     fn a_timeout_of_zero_is_refused() {
         assert!(mount("a/b /m --timeout 0").is_err() && mount("a/b /m -o timeout=0").is_err());
         assert!(mount("a/b /m --timeout 1").is_ok());
@@ -354,7 +382,8 @@ mod tests {
         for line in [
             "tank /mnt",
             "tank/ /mnt",
-            "tank/a/b /mnt",
+            "tank//a /mnt",
+            "tank/a/b/../c /mnt",
             "tank/home",
             "tank/home /mnt -o no",
             "a/b /m -o epoch=x",

@@ -17,7 +17,7 @@ use std::{
 
 use daos::{Client, DataThreads, FabricChoice, System};
 use daos_program::output::Failure;
-use daos_xstream::{Class, Clock, Either, Env, Spawn, join_all, race, spawn_joined, timeout};
+use daos_xstream::{Class, Clock, Either, Env, Spawn, join_all, race, rpc::Status, spawn_joined, timeout};
 use signal_hook::iterator::Signals;
 
 use crate::{
@@ -35,7 +35,7 @@ use crate::{
         ending::{
             END_SIGNALS, FAREWELL, {self},
         },
-        handover::{giving, taking},
+        handover::{giving, image::damaged, taking},
         homes,
         keeper::{
             link::{Order, Report},
@@ -43,9 +43,9 @@ use crate::{
         },
         orders::{Orders, RELEASE},
         relay::Relay,
-        trust,
+        restart, trust,
     },
-    state::{session::Session, tree::Tree},
+    state::{ledger::Ledger, session::Session, tree::Tree},
 };
 
 /// How often the services hear that the mount lives.
@@ -57,23 +57,24 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How often, and after what pause, the lock of the mount point is tried.
 const LOCK_ATTEMPTS: u32 = 500;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
-/// For tests: with this variable set, files go through the page cache as they do before Linux 6.6.
+/// For tests: with this variable set, the mount does without what Linux 6.1 lacks.
 const OLD_KERNEL: &str = "DFUSE_OLD_KERNEL";
 
 /// Mounts or takes a mount over, serves until the mount ends, and cleans up.
 pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     let orders = Rc::new(Orders::attach()?);
     let (order, descriptors) = orders.wait();
-    let descriptor = descriptors.into_iter().next();
-    let kernel = match order {
-        Order::Prepare => match succeed(arguments, mount, &orders, descriptor) {
-            Ok(kernel) => kernel,
-            Err(Failure { message, .. }) => {
-                orders.report(&Report::Failed { reason: message })?;
-                return Ok(ExitCode::FAILURE);
-            }
-        },
-        _ => begin(arguments, mount, &orders, descriptor)?,
+    let begun = match order {
+        Order::Prepare => succeed(arguments, mount, &orders, descriptors.into_iter().next()),
+        Order::Restart => succeed_killed(arguments, mount, &orders, descriptors),
+        _ => Ok(begin(arguments, mount, &orders, descriptors.into_iter().next())?),
+    };
+    let kernel = match begun {
+        Ok(kernel) => kernel,
+        Err(Failure { message, .. }) => {
+            orders.report(&Report::Failed { reason: message })?;
+            return Ok(ExitCode::FAILURE);
+        }
     };
     let (client, scheduler) = (kernel.tree.client.clone(), kernel.tree.env.scheduler());
     scheduler.spawn(
@@ -103,7 +104,7 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
 fn begin(
     arguments: &Dfuse,
     mount: &Mount,
-    orders: &Orders,
+    orders: &Rc<Orders>,
     premounted: Option<OwnedFd>,
 ) -> Result<Rc<Kernel>, Failure> {
     let (place, residents) = match premounted {
@@ -136,8 +137,12 @@ fn begin(
         }
     };
     orders.pass_on(signals)?;
-    let kernel =
-        Kernel::serve(device, Rc::new(Tree::new(client, session, mount.clone(), features, invalidator)))?;
+    let ledger = Ledger::of_mount(mount, orders, &device)?;
+    let kernel = Kernel::serve(
+        device,
+        Rc::new(Tree::new(client, session, mount.clone(), features, (invalidator, ledger))),
+    )?;
+    kernel.tree.ledger.leave(&kernel.tree.will());
     let (device, release) = (mounting::device_at(&place).unwrap_or_default(), RELEASE.to_owned());
     if background::is_inside() {
         background::detach()?;
@@ -153,13 +158,38 @@ fn succeed(
     orders: &Rc<Orders>,
     saved: Option<OwnedFd>,
 ) -> Result<Rc<Kernel>, Failure> {
-    orders.pass_on(Signals::new(END_SIGNALS)?)?;
-    let earlier = saved.and_then(|file| addresses::load(file).ok());
-    // It does not wait for an engine that may come later.
-    let (_, client) = connect(arguments, &Mount { is_from_table: false, ..mount.clone() }, earlier.as_ref())?;
+    let client = connect_again(arguments, mount, orders, saved)?;
     // The present server can work with older engines, and this one cannot.
     client.block_on(client.check_feature_level())?;
     taking::take(&client, mount, orders)
+}
+
+/// The beginning of the successor of a killed server.
+fn succeed_killed(
+    arguments: &Dfuse,
+    mount: &Mount,
+    orders: &Rc<Orders>,
+    descriptors: Vec<OwnedFd>,
+) -> Result<Rc<Kernel>, Failure> {
+    let [_program, device, ledger, will, saved] = descriptors.try_into().map_err(|_| damaged())?;
+    restart::restart(
+        &connect_again(arguments, mount, orders, Some(saved))?,
+        mount,
+        orders,
+        [device, ledger, will],
+    )
+}
+
+fn connect_again(
+    arguments: &Dfuse,
+    mount: &Mount,
+    orders: &Orders,
+    saved: Option<OwnedFd>,
+) -> Result<Client, Failure> {
+    orders.pass_on(Signals::new(END_SIGNALS)?)?;
+    let earlier = saved.and_then(|file| addresses::load(file).ok());
+    // It does not wait for an engine that may come later.
+    Ok(connect(arguments, &Mount { is_from_table: false, ..mount.clone() }, earlier.as_ref())?.1)
 }
 
 /// A second mount in the same place would hide the first, and who ends it would find that one.
@@ -290,7 +320,7 @@ fn wishes(mount: &Mount) -> (Vec<&str>, u64) {
         | feature::HANDLE_KILLPRIV_V2
         | feature::SETXATTR_EXT;
     if env::var_os(OLD_KERNEL).is_none() {
-        wanted |= feature::DIRECT_IO_ALLOW_MMAP;
+        wanted |= feature::DIRECT_IO_ALLOW_MMAP | feature::HAS_RESEND;
     }
     match mount.is_read_only {
         // The kernel keeps its locks to itself.
@@ -336,8 +366,11 @@ async fn say_hello(kernel: Rc<Kernel>) {
         }
         // The next call that needs an engine hears of trouble.
         let session = tree.session();
-        if let Ok(Ok(_)) = timeout(clock, clock.now() + HELLO_MAX, session.container.epochs()).await {
-            locks::end_owed(tree).await;
+        match timeout(clock, clock.now() + HELLO_MAX, session.container.epochs()).await {
+            Ok(Ok(_)) => locks::end_owed(tree).await,
+            // A mount of the past has no leases, whose requests would tell it.
+            Ok(Err(error)) if error.status() == Status::BAD_HANDLE.0 => session.top.fs.note_lost(),
+            _ => {}
         }
     }
 }

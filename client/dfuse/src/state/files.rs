@@ -8,13 +8,19 @@ use crate::{
     },
     state::{
         answers::Outcome,
+        ledger::{FileRecord, Ledger, Record, Slot},
         nodes::Entry,
         session::{FileSystem, Node},
         tree::Tree,
     },
 };
 use rustix::fs::OFlags;
-use std::{cell::RefCell, collections::HashSet, io, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashSet,
+    io,
+    rc::Rc,
+};
 
 /// An open file description.
 pub struct OpenFile {
@@ -25,13 +31,32 @@ pub struct OpenFile {
     pub caching: u32,
     /// In a received container: the file's [version](Node::version) at the open.
     pub version: Option<u64>,
+    pub slot: Cell<Slot>,
 }
 
 impl OpenFile {
-    /// The description with this number, unless its container handle was evicted.
+    /// A description of a file that the library has just opened.
+    pub fn new(entry: &Rc<Entry>, node: Node, flags: OFlags, caching: u32) -> Self {
+        Self { entry: entry.clone(), version: node.version(), node, flags, caching, slot: Cell::default() }
+    }
+
+    pub fn record(&self, ledger: &Ledger, handle: u64) {
+        let (node, flags, caching, version) =
+            (self.entry.number, self.flags.bits(), self.caching, self.version);
+        self.slot.set(
+            ledger
+                .put(self.slot.get(), || Record::File(FileRecord { handle, node, flags, caching, version })),
+        );
+    }
+
+    /// The description with this number, unless its container handle was evicted, or a restart has not found its file.
     pub fn get(tree: &Tree, handle: u64) -> Result<Rc<Self>, Refused> {
         let file = tree.files.get(handle)?;
-        if file.entry.view.is_lost() { Err(EIO) } else { Ok(file) }
+        match (file.entry.view.is_lost(), file.node.is_open()) {
+            (true, _) => Err(EIO),
+            (false, false) => Err(ESTALE),
+            (false, true) => Ok(file),
+        }
     }
 
     pub fn fs(&self) -> &FileSystem {
@@ -51,7 +76,7 @@ impl OpenFile {
     pub fn restore(image: &FileImage, import: &Import) -> io::Result<Self> {
         let ((entry, view), flags) = (import.entry(image.entry)?, OFlags::from_bits_retain(image.flags));
         let node = import.node(*view, image.node)?.1;
-        Ok(Self { entry: entry.clone(), version: node.version(), node, flags, caching: image.caching })
+        Ok(Self::new(entry, node, flags, image.caching))
     }
 }
 

@@ -1,31 +1,24 @@
-//! Open files and folders, by the numbers that the kernel has for them.
+//! Open files and folders, by the numbers that the kernel has for them. Each has the number of the request that has opened it.
 
-use std::{
-    cell::{Cell, RefCell},
-    collections::HashMap,
-    io,
-    rc::Rc,
-};
+use std::{cell::RefCell, collections::HashMap, rc::Rc};
 
 use crate::errors::{EBADF, Refused};
 
 pub struct Handles<T> {
     open: RefCell<HashMap<u64, Rc<T>>>,
-    next: Cell<u64>,
 }
 
 impl<T> Default for Handles<T> {
     fn default() -> Self {
-        Self { open: RefCell::default(), next: Cell::new(1) }
+        Self { open: RefCell::default() }
     }
 }
 
 impl<T> Handles<T> {
-    /// Returns a number that this table has never given.
-    pub fn insert(&self, value: T) -> u64 {
-        let handle = self.next.replace(self.next.get() + 1);
-        self.open.borrow_mut().insert(handle, Rc::new(value));
-        handle
+    pub fn insert(&self, handle: u64, value: T) -> Rc<T> {
+        let value = Rc::new(value);
+        self.open.borrow_mut().insert(handle, value.clone());
+        value
     }
 
     pub fn get(&self, handle: u64) -> Result<Rc<T>, Refused> {
@@ -40,24 +33,8 @@ impl<T> Handles<T> {
         self.open.borrow().keys().copied().collect()
     }
 
-    /// The image of each with its number, and the next number.
-    pub fn image<I>(&self, mut image_of: impl FnMut(&T) -> I) -> (Vec<(u64, I)>, u64) {
-        (
-            self.open.borrow().iter().map(|(handle, value)| (*handle, image_of(value))).collect(),
-            self.next.get(),
-        )
-    }
-
-    pub fn restore<I>(
-        &self,
-        images: Vec<(u64, I)>,
-        next: u64,
-        restore: impl Fn(I) -> io::Result<T>,
-    ) -> io::Result<()> {
-        for (handle, image) in images {
-            self.open.borrow_mut().insert(handle, Rc::new(restore(image)?));
-        }
-        self.next.set(next);
-        Ok(())
+    /// The image of each with its number.
+    pub fn image<I>(&self, mut image_of: impl FnMut(&T) -> I) -> Vec<(u64, I)> {
+        self.open.borrow().iter().map(|(handle, value)| (*handle, image_of(value))).collect()
     }
 }

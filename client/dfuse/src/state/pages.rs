@@ -22,7 +22,13 @@ use crate::{
     errors::Refused,
     fuse::abi::{AttrOut, FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, FOPEN_PARALLEL_DIRECT_WRITES, feature},
     process::handover::image::PagesImage,
-    state::{answers, files::OpenFile, nodes::Entry, sizes::KernelSize, tree::Tree},
+    state::{
+        answers,
+        files::OpenFile,
+        nodes::Entry,
+        sizes::{KernelSize, UNKNOWN},
+        tree::Tree,
+    },
 };
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -51,7 +57,38 @@ pub struct Pages {
     shift: Cell<u16>,
 }
 
+/// What is kept of the pages of a file that is not open. The default knows nothing.
+#[derive(Clone, Copy)]
+pub struct ClosedPages {
+    cached: Cached,
+    size: u64,
+}
+
+impl Default for ClosedPages {
+    fn default() -> Self {
+        Self { cached: Cached::Unknown, size: UNKNOWN }
+    }
+}
+
 impl Pages {
+    pub fn closed(&self) -> ClosedPages {
+        ClosedPages { cached: self.cached.get(), size: self.size.newest() }
+    }
+
+    /// `shift` should differ from what an earlier server has last added to the file's time.
+    pub fn of_closed(ClosedPages { cached, size }: ClosedPages, shift: u16) -> Self {
+        let pages = Self { cached: Cell::new(cached), shift: Cell::new(shift), ..Self::default() };
+        pages.size.note_told(size, Time(0));
+        pages
+    }
+
+    /// Counts a description that [`open`] has given these flags in a killed server.
+    pub fn reopen(&self, opened_with: OFlags, flags: u32) {
+        self.mappers.update(|mappers| mappers + u32::from(opened_with.contains(OFlags::RDWR)));
+        self.readers.update(|readers| readers + u32::from(flags & FOPEN_DIRECT_IO == 0));
+        self.note_filled();
+    }
+
     pub fn may_be_read_stale(&self, seen: &Seen) -> bool {
         self.readers.get() > 0 && !self.are_current(seen)
     }

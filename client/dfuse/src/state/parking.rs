@@ -45,6 +45,10 @@ impl Parking {
         self.0.borrow_mut().as_mut().expect("requests are parked only during a handover").push(parked);
     }
 
+    pub fn numbers(&self) -> Vec<u64> {
+        self.0.borrow().iter().flatten().map(|parked| parked.request.header.unique).collect()
+    }
+
     /// Takes some out.
     pub fn release(&self, is_chosen: impl Fn(&Parked) -> bool) -> Vec<Parked> {
         let mut all = self.0.borrow_mut();

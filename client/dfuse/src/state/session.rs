@@ -1,17 +1,20 @@
 //! The open container of a mount, and the file systems that it shows: the present one, and those of snapshots and moments.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::HashMap,
     rc::{Rc, Weak},
 };
 
 use daos::{
-    Capabilities, Client, ClientEnv, Container, DaosError, Epoch, Fs, Objects, OpenOptions, Pool,
+    Capabilities, Client, ClientEnv, Container, DaosError, Epoch, Fs, FsError, ObjectId, Objects,
+    OpenOptions, Pool,
     fs::{
+        FileType,
         accounting::Watch,
+        history::Hints,
         mount::{
-            MountOptions, {self},
+            MountOptions, Whereabouts, {self},
         },
     },
 };
@@ -19,6 +22,8 @@ use daos_program::{
     moments::{epoch_at, epoch_of},
     output::Failure,
 };
+use daos_xstream::{Env, Rng};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     errors::EROFS,
@@ -27,11 +32,13 @@ use crate::{
         arguments::{Moment, Mount},
         homes,
     },
-    state::{settled::Settled, space::Meter},
+    state::{ledger::ViewName, settled::Settled, space::Meter},
 };
 
 pub type FileSystem = mount::Mount<ClientEnv>;
 pub type Node = mount::Node<ClientEnv>;
+/// The folders from below a container's root down to the one that is mounted, each with its name.
+pub type Way = Vec<(ObjectId, Vec<u8>)>;
 
 /// One pair of handles. A mount that was evicted goes on with a new session.
 pub struct Session {
@@ -41,12 +48,14 @@ pub struct Session {
     pub watch: Watch<ClientEnv>,
     /// What the root shows.
     pub top: Rc<View>,
+    /// See [`Mount::path`].
+    pub path: String,
     past: RefCell<HashMap<Past, Weak<View>>>,
     pub settled: Settled,
 }
 
 /// What a folder in `.snapshots` shows. A snapshot and a moment of one epoch open to different users, so they share nothing.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Past {
     Snapshot(Epoch),
     Moment(Epoch),
@@ -65,9 +74,101 @@ pub struct View {
     pub is_moment: bool,
     /// Of a snapshot or moment: the view of the root, whose handle it shares.
     top: Option<Rc<View>>,
+    /// See [`ViewName::life`].
+    pub life: Cell<u32>,
+    /// The nodes of its [`Way`].
+    way: RefCell<Vec<(Node, Vec<u8>)>>,
 }
 
 impl View {
+    pub fn name(&self) -> ViewName {
+        let past = self.epoch.filter(|_| !self.is_top()).map(if self.is_moment {
+            Past::Moment
+        } else {
+            Past::Snapshot
+        });
+        ViewName { life: self.top.as_deref().unwrap_or(self).life.get(), past }
+    }
+
+    /// The folder that is mounted.
+    pub fn root(&self) -> Node {
+        self.way.borrow().last().map_or_else(|| self.fs.root(), |(node, _)| node.clone())
+    }
+
+    /// The folders of the container that lie above it.
+    pub fn above_root(&self) -> Vec<ObjectId> {
+        let mut above = Vec::from_iter(
+            [self.fs.root().object()].into_iter().chain(self.way().into_iter().map(|(object, _)| object)),
+        );
+        above.pop();
+        above
+    }
+
+    pub fn way(&self) -> Way {
+        self.way.borrow().iter().map(|(node, name)| (node.object(), name.clone())).collect()
+    }
+
+    pub fn nodes_of_way(&self) -> Vec<Node> {
+        self.way.borrow().iter().map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Goes the way of another server. No request is made.
+    pub fn follow(&self, way: Way) -> Result<(), FsError> {
+        for (object, name) in way {
+            let parent = self.root();
+            let seen = Whereabouts { name: Some((&parent, &name)), is_linked: false };
+            let node = self.fs.node_at(object, true, seen)?;
+            self.way.borrow_mut().push((node, name));
+        }
+        Ok(())
+    }
+
+    /// The folders on a path. A symbolic link is none: its maker would choose what is mounted.
+    async fn descend(&self, path: &[u8]) -> Result<Vec<(Node, Vec<u8>)>, FsError> {
+        let mut way: Vec<(Node, Vec<u8>)> = Vec::new();
+        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+            let (parent, shown) =
+                (way.last().map_or_else(|| self.fs.root(), |(node, _)| node.clone()), || {
+                    String::from_utf8_lossy(name).into_owned()
+                });
+            match self.fs.lookup(&parent, name).await?.0.ok_or_else(|| FsError::NotFound(shown()))? {
+                (node, seen) if seen.inode.file_type == FileType::Directory => {
+                    way.push((node, name.to_vec()))
+                }
+                _ => return Err(FsError::NotADirectory(shown())),
+            }
+        }
+        Ok(way)
+    }
+
+    /// The path that the mounted folder has now, wherever others have moved it. That of the container's root is empty.
+    pub async fn locate_root(&self) -> Result<String, FsError> {
+        let (root, gone) = (self.root().object(), || FsError::NotFound("the mounted folder".to_owned()));
+        let mut path =
+            Vec::from_iter(self.way().into_iter().flat_map(|(_, name)| [b"/".to_vec(), name]).flatten());
+        for is_last in [false, true] {
+            match self.descend(&path).await {
+                Ok(way) if way.last().is_none_or(|(node, _)| node.object() == root) => {
+                    self.way.replace(way);
+                    return String::from_utf8(path).map_err(|_| {
+                        FsError::Invalid("the path of the mounted folder is not UTF-8".to_owned())
+                    });
+                }
+                Ok(_) | Err(FsError::NotFound(_) | FsError::NotADirectory(_)) if is_last => break,
+                Ok(_) | Err(FsError::NotFound(_) | FsError::NotADirectory(_)) => {
+                    path = self
+                        .files
+                        .path_of_folder(root, &Hints::default())
+                        .await?
+                        .filter(|path| !path.is_empty())
+                        .ok_or_else(gone)?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(gone())
+    }
+
     /// Whether its container handle was evicted.
     pub fn is_lost(&self) -> bool {
         self.top.as_deref().unwrap_or(self).fs.is_lost()
@@ -97,12 +198,36 @@ impl View {
             is_read_only,
             is_moment,
             top,
+            life: Cell::new(0),
+            way: RefCell::default(),
         })
     }
 }
 
 impl Session {
     pub async fn open(client: &Client, mount: &Mount) -> Result<Self, Failure> {
+        Self::open_whole(client, mount).await?.enter(mount).await
+    }
+
+    /// Has the root show the folder of the mount's path.
+    async fn enter(self, mount: &Mount) -> Result<Self, Failure> {
+        match self.top.descend(self.path.as_bytes()).await {
+            Ok(way) => drop(self.top.way.replace(way)),
+            Err(error) => {
+                let _ = self.top.fs.end().await;
+                let _ = self.close().await;
+                let advice = if matches!(error, FsError::NotADirectory(_)) {
+                    "; name a folder, by a path without symbolic links"
+                } else {
+                    ""
+                };
+                return Err(Failure::new(error.errno(), format!("{}: {error}{advice}", mount.name())));
+            }
+        }
+        Ok(self)
+    }
+
+    async fn open_whole(client: &Client, mount: &Mount) -> Result<Self, Failure> {
         let pool = match mount.is_read_only {
             true => client.pool_connect_as(&mount.pool, Capabilities::READ).await?,
             false => client.pool_connect(&mount.pool).await?,
@@ -117,9 +242,15 @@ impl Session {
 
     /// The same after an eviction. If the pool has become read-only, so does the mount.
     pub async fn reopen(client: &Client, mount: &Mount) -> Result<Self, Failure> {
-        match Self::open(client, mount).await {
+        Self::reopen_whole(client, mount).await?.enter(mount).await
+    }
+
+    /// The same with the container's root as the root.
+    pub async fn reopen_whole(client: &Client, mount: &Mount) -> Result<Self, Failure> {
+        match Self::open_whole(client, mount).await {
             Err(Failure { status, message, .. }) if status == EROFS.number() && !mount.is_read_only => {
-                let session = Self::open(client, &Mount { is_read_only: true, ..mount.clone() }).await?;
+                let session =
+                    Self::open_whole(client, &Mount { is_read_only: true, ..mount.clone() }).await?;
                 warn(&format!("dfuse: {} is read-only until it is mounted again: {message}", mount.name()));
                 Ok(session)
             }
@@ -143,27 +274,34 @@ impl Session {
             Some(Moment::Snapshot(name)) => container.mount_at(epoch_of(&container, name).await?).await?,
             Some(Moment::Time(time)) => container.mount_at(epoch_at(&container, time).await?).await?,
         };
-        Ok(Self::new(container, fs, (!mount.is_read_only).then_some(mount)))
+        Ok(Self::new(container, fs, mount))
     }
 
     /// Goes on with the handles of another process, whose root has shown `epoch`.
-    pub async fn inherit(
-        container: Container,
-        epoch: Option<Epoch>,
-        writer: Option<&Mount>,
-    ) -> Result<Self, Failure> {
+    pub async fn inherit(container: Container, epoch: Option<Epoch>, mount: &Mount) -> Result<Self, Failure> {
         let fs = match epoch {
             Some(epoch) => container.mount_at(epoch).await?,
             None => container.mount().await?,
         };
-        Ok(Self::new(container, fs, writer))
+        Ok(Self::new(container, fs, mount))
     }
 
-    fn new(container: Container, fs: Fs<Objects<ClientEnv>>, writer: Option<&Mount>) -> Self {
+    fn new(container: Container, fs: Fs<Objects<ClientEnv>>, mount: &Mount) -> Self {
         let (pool, watch) = (container.pool(), Watch::new(&fs));
         let meter = Rc::new(Meter::new(pool.clone(), container.clone()));
-        let top = View::new(fs, writer, None);
-        Self { pool, container, meter, watch, top, past: RefCell::default(), settled: Settled::default() }
+        let (top, path) = (View::new(fs, (!mount.is_read_only).then_some(mount), None), mount.path.clone());
+        // No spare view has it.
+        top.life.set(container.env().rng().next_u64() as u32 | 1);
+        Self {
+            pool,
+            container,
+            meter,
+            watch,
+            top,
+            path,
+            past: RefCell::default(),
+            settled: Settled::default(),
+        }
     }
 
     /// A view that shows nothing yet, for the stale nodes of another process.
@@ -183,7 +321,9 @@ impl Session {
         }
         let (Past::Snapshot(epoch) | Past::Moment(epoch)) = past;
         let fs = self.container.mount_at(epoch).await?;
-        let view = known().unwrap_or_else(|| View::new(fs, None, Some((self.top.clone(), past))));
+        let view = View::new(fs, None, Some((self.top.clone(), past)));
+        view.way.replace(view.descend(self.path.as_bytes()).await?);
+        let view = known().unwrap_or(view);
         let mut views = self.past.borrow_mut();
         if views.len() == views.capacity() {
             views.retain(|_, view| view.strong_count() > 0);

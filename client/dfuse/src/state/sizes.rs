@@ -10,6 +10,9 @@ use daos_xstream::Time;
 /// How long the kernel may keep discarding the answers that tell a new size.
 const SETTLES: Duration = Duration::from_millis(200);
 
+/// In place of the newest size: a killed server has told that.
+pub const UNKNOWN: u64 = u64::MAX;
+
 /// The size that the kernel has for one inode.
 #[derive(Default)]
 pub struct KernelSize {
@@ -43,7 +46,7 @@ impl KernelSize {
     }
 
     pub fn may_be(&self, size: u64) -> bool {
-        size == self.newest()
+        [size, UNKNOWN].contains(&self.newest())
             || self.earlier.get().contains(&Some(size))
             || self.extended_to.get() == Some(size)
     }

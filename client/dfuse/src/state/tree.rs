@@ -20,12 +20,13 @@ use crate::{
         exports::Exports,
         files::{OpenFile, Retries},
         handles::Handles,
+        ledger::{Ledger, Will},
         listing::Listing,
         locks::Unlocks,
         long_answers::LongAnswers,
         mappings::Transfers,
         nfs::ServerThreads,
-        nodes::Nodes,
+        nodes::{Entry, Nodes},
         originals::Originals,
         parking::Parking,
         session::Session,
@@ -41,6 +42,9 @@ pub struct Tree {
     pub settings: Mount,
     pub features: Features,
     pub invalidator: Invalidator,
+    pub ledger: Rc<Ledger>,
+    /// Nothing can change, and nobody is refused an open. So the kernel opens files by itself, and reads them by their nodes.
+    pub is_without_opens: bool,
     pub nodes: Nodes,
     pub exports: Exports,
     pub nfs_threads: ServerThreads,
@@ -59,8 +63,10 @@ pub struct Tree {
     pub parking: Parking,
     /// A signal has ended write-back for good.
     is_unbuffered: Cell<bool>,
-    /// How many servers the mount has had before this one.
+    /// How often a server has handed the mount over.
     pub handovers: u64,
+    /// How often one was killed.
+    pub restarts: u64,
     pub client: Client,
     session: RefCell<Rc<Session>>,
     reconnecting: Rc<Semaphore>,
@@ -74,14 +80,18 @@ impl Tree {
         session: Session,
         settings: Mount,
         features: Features,
-        invalidator: Invalidator,
+        (invalidator, ledger): (Invalidator, Ledger),
     ) -> Self {
+        let ledger = Rc::new(ledger);
         Self {
             env: client.env().clone(),
+            // The folder of snapshots has moments, whose files open to their owners only.
+            is_without_opens: settings.moment.is_some() && session.container.handle().is_timed(),
             settings,
             features,
             invalidator,
-            nodes: Nodes::new(&session.top, client.env().rng().next_u64() as u32),
+            nodes: Nodes::new(&session.top, client.env().rng().next_u64() as u32, ledger.clone()),
+            ledger,
             exports: Exports::default(),
             nfs_threads: ServerThreads::default(),
             files: Handles::default(),
@@ -97,6 +107,7 @@ impl Tree {
             parking: Parking::default(),
             is_unbuffered: Cell::new(false),
             handovers: 0,
+            restarts: 0,
             client,
             session: RefCell::new(Rc::new(session)),
             reconnecting: Semaphore::new(1),
@@ -110,6 +121,25 @@ impl Tree {
 
     pub fn session(&self) -> Rc<Session> {
         self.session.borrow().clone()
+    }
+
+    /// What a successor needs beside the ledger.
+    pub fn will(&self) -> Will {
+        let session = self.session();
+        Will {
+            handles: session.container.to_bytes(),
+            heir: None,
+            former: None,
+            life: session.top.life.get(),
+            epoch: session.top.epoch,
+            is_read_only: session.top.is_read_only,
+            way: session.top.way(),
+            features: self.features.0,
+            residents: self.settings.residents.clone(),
+            handovers: self.handovers,
+            restarts: self.restarts,
+            passing: self.nodes.passing(),
+        }
     }
 
     /// Begins to store what is buffered. Each later change is stored before it is answered.
@@ -138,8 +168,10 @@ impl Tree {
         {
             return Err(refused);
         }
-        let name = self.settings.name();
-        let session = Session::reopen(&self.client, &self.settings).await.map_err(
+        let (name, lost) = (self.settings.name(), self.session());
+        // Without opens the kernel never follows a path again. So its nodes go on, with the same files.
+        let same = self.is_without_opens.then(|| self.settings.pinned(&lost.container, lost.top.epoch));
+        let session = Session::reopen(&self.client, same.as_ref().unwrap_or(&self.settings)).await.map_err(
             |Failure { status, message, .. }| {
                 warn(&format!("dfuse: {name} was evicted, and cannot be opened again: {message}"));
                 let refused = Refused::of_status(status);
@@ -152,7 +184,12 @@ impl Tree {
             session.top.fs.stop_caching();
         }
         self.nodes.set_root(&session.top);
-        let lost = self.session.replace(Rc::new(session));
+        if self.is_without_opens {
+            session.top.life.set(lost.top.life.get());
+            self.nodes.move_all(&session.top);
+        }
+        self.session.replace(Rc::new(session));
+        self.ledger.leave(&self.will());
         self.has_lost_changes.update(|before| before || lost.top.fs.has_unsynced());
         self.env.scheduler().spawn(Class::Foreground, "lost session", async move {
             // The engines have dropped most of it already.
@@ -162,20 +199,20 @@ impl Tree {
         Ok(())
     }
 
-    /// The kernel takes back lookups of a node.
-    pub fn forget(&self, number: u64, lookups: u64) {
-        self.nodes.forget(number, lookups, |entry| self.exports.note_forgotten(entry));
+    /// The kernel takes back lookups of a node. Returns its entry if those were the last.
+    pub fn forget(&self, number: u64, lookups: u64) -> Option<Rc<Entry>> {
+        self.nodes.forget(number, lookups, |entry| self.exports.note_forgotten(entry))
     }
 
-    /// What `daos filesystem query` shows.
-    pub fn state(&self) -> Vec<u8> {
+    /// What `daos filesystem query` shows, if the mounted folder has this path.
+    pub fn state(&self, path: &str) -> Vec<u8> {
         let session = self.session();
         let ((known, open, locks), counts) = (self.nodes.counts(), session.top.fs.counts());
         let state = json!({
-            "container": self.settings.name(), "epoch": session.top.epoch, "known_entries": known, "open_files": open,
+            "container": self.settings.container_name() + path, "epoch": session.top.epoch, "known_entries": known, "open_files": open,
             "open_folders": self.listings.all().len(), "locks": locks, "scans_for_handles": self.exports.full_scans.get(),
             "read_only": session.top.is_read_only, "write_back": self.settings.writes_back, "leases": counts.leases, "gathered_bytes": counts.gathered_bytes,
-            "pid": std::process::id(), "release": RELEASE, "handovers": self.handovers,
+            "pid": std::process::id(), "release": RELEASE, "handovers": self.handovers, "restarts": self.restarts,
         });
         state.to_string().into_bytes()
     }

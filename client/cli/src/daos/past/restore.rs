@@ -42,15 +42,22 @@ fn destination(place: &Remote, arguments: &Restore) -> Result<Option<String>, Fa
     // A path on a mount is one of the container, too.
     match place_of(to) {
         Ok(named) if (&named.pool, &named.container) == (&place.pool, &place.container) => {
-            let slash = if to.ends_with('/') || named.path == "/" { "/" } else { "" };
-            Ok(Some(named.path.trim_end_matches('/').to_owned() + slash))
+            if files::below(&place.base, named.path.as_bytes()).is_none() {
+                return Err(Failure::new(
+                    Status::INVALID.0,
+                    format!("{to} is not in the folder that is mounted"),
+                ));
+            }
+            let path = named.path[place.base.len()..].trim_end_matches('/');
+            let slash = if to.ends_with('/') || named.path.ends_with('/') { "/" } else { "" };
+            Ok(Some(path.to_owned() + slash))
         }
         Err(_) if place.mount.is_some() && is_below_local_folder(to) => {
             let message =
                 format!("{to} is not on the mount; --to takes a path there, and cp takes the file on");
             Err(Failure::new(Status::INVALID.0, message))
         }
-        Err(_) if to.starts_with('/') => Ok(Some(to.clone())),
+        Err(_) if to.starts_with('/') => Ok(Some(place.shown.clone() + to)),
         _ => Err(Failure::new(
             Status::INVALID.0,
             "--to takes a path in the same container, such as /old/results",

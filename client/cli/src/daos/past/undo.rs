@@ -57,6 +57,7 @@ fn run(system: &SystemArguments, command: &FilePast) -> Outcome {
             opened.close(outcome).await
         }),
         (Err(_), Some(root)) if !has_key => {
+            let place = place.seen_from_mount();
             let mounted = Mounted::new(root, &place.path)?;
             let work = pin!(through(&mounted, &place, command, system.json));
             match work.poll(&mut Context::from_waker(Waker::noop())) {

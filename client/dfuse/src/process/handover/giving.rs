@@ -153,7 +153,7 @@ fn freeze(kernel: &Kernel, orders: &Orders, attempt: u64, since: Time) -> Result
 }
 
 fn image_of(tree: &Tree) -> Image {
-    let (views, tables) = tables::image_of(tree);
+    let (views, tables, later) = tables::image_of(tree);
     let image_of = |Parked { request, is_interrupted, had_no_locks }: &Parked| ParkedImage {
         request: request.bytes().to_vec(),
         is_interrupted: *is_interrupted,
@@ -169,5 +169,6 @@ fn image_of(tree: &Tree) -> Image {
         views,
         tables,
         parked: tree.parking.0.borrow().iter().flatten().map(image_of).collect(),
+        later,
     }
 }

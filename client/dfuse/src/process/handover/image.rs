@@ -20,9 +20,14 @@ use daos::{Epoch, fs::mount::MountImage};
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
-use crate::state::session::{Past, View};
+use crate::state::{
+    nodes::NodeRecord,
+    session::{Past, View, Way},
+};
 
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
+/// That of release 0.4.0, which ends before [`Image::later`].
+pub const VERSION_BEFORE: u32 = 1;
 
 /// An object ID.
 pub type Object = [u8; 24];
@@ -40,6 +45,17 @@ pub struct Image {
     pub views: Vec<ViewImage>,
     pub tables: Tables,
     pub parked: Vec<ParkedImage>,
+    #[serde(skip)]
+    pub later: Later,
+}
+
+/// It follows the other fields of an image.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Later {
+    pub restarts: u64,
+    pub way: Way,
+    /// The nodes without an entry, each with its number and an index of [`Image::views`].
+    pub resting: Vec<(u64, usize, NodeRecord)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -76,8 +92,10 @@ pub struct Tables {
     pub next_passing: u64,
     pub generation: u32,
     pub files: Vec<(u64, FileImage)>,
+    /// Unused.
     pub next_file: u64,
     pub listings: Vec<(u64, ListingImage)>,
+    /// Unused.
     pub next_listing: u64,
     pub owed_unlocks: Vec<(FileImage, OwnerImage)>,
 }
@@ -156,13 +174,16 @@ pub fn damaged() -> io::Error {
 impl Image {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = VERSION.to_le_bytes().to_vec();
-        postcard::to_extend(self, &mut bytes).expect("plain data");
+        postcard::to_extend(&(self, &self.later), &mut bytes).expect("plain data");
         bytes
     }
 
     fn decode(bytes: &[u8]) -> io::Result<Self> {
-        match bytes.strip_prefix(&VERSION.to_le_bytes()).map(postcard::take_from_bytes) {
-            Some(Ok((image, []))) => Ok(image),
+        let (version, rest) = bytes.split_first_chunk().ok_or_else(damaged)?;
+        let (image, rest) = postcard::take_from_bytes::<Self>(rest).map_err(|_| damaged())?;
+        match (u32::from_le_bytes(*version), postcard::take_from_bytes(rest)) {
+            (VERSION, Ok((later, []))) => Ok(Self { later, ..image }),
+            (VERSION_BEFORE, _) if rest.is_empty() => Ok(image),
             _ => Err(damaged()),
         }
     }
@@ -200,7 +221,7 @@ mod tests {
                 && !tables.files.is_empty()
                 && !image.parked.is_empty()
         );
-        assert_eq!(image.encode(), sample);
+        assert!(image.encode()[4..].starts_with(&sample[4..]) && Image::decode(&image.encode()).is_ok());
         assert!((0..sample.len()).all(|length| Image::decode(&sample[..length]).is_err()));
     }
 }

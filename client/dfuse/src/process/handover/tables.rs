@@ -9,7 +9,7 @@ use std::{
 use daos::ObjectId;
 use daos_xstream::{Clock, Env};
 
-use super::image::{Object, Tables, ViewImage, damaged};
+use super::image::{Later, Object, Tables, ViewImage, damaged};
 use crate::state::{
     files::OpenFile,
     listing::Listing,
@@ -66,31 +66,46 @@ impl Import {
     }
 }
 
-pub(super) fn image_of(tree: &Tree) -> (Vec<ViewImage>, Tables) {
-    let views = vec![(tree.session().top.clone(), Vec::new())];
+pub(super) fn image_of(tree: &Tree) -> (Vec<ViewImage>, Tables, Later) {
+    let top = tree.session().top.clone();
+    let views = vec![(top.clone(), top.nodes_of_way())];
     let mut export = Export { entries: Vec::new(), indices: HashMap::new(), views };
-    let (files, next_file) = tree.files.image(|file| file.image(&mut export));
-    let (listings, next_listing) = tree.listings.image(|listing| listing.image(&mut export));
+    let files = tree.files.image(|file| file.image(&mut export));
+    let listings = tree.listings.image(|listing| listing.image(&mut export));
     let owed_unlocks = tree.unlocks.image(&mut export);
-    let (next_passing, generation) = tree.nodes.export(&mut export);
+    let ((next_passing, generation), resting) = (tree.nodes.passing(), tree.nodes.export(&mut export));
     let entries = std::mem::take(&mut export.entries);
     let entries = entries.iter().map(|entry| tree.nodes.image_of(entry, &mut export, tree.now())).collect();
     let views = export.views.into_iter().map(|(view, nodes)| ViewImage::of(&view, view.fs.image(nodes)));
-    let tables =
-        Tables { entries, next_passing, generation, files, next_file, listings, next_listing, owed_unlocks };
-    (views.collect(), tables)
+    let tables = Tables {
+        entries,
+        next_passing,
+        generation,
+        files,
+        next_file: 0,
+        listings,
+        next_listing: 0,
+        owed_unlocks,
+    };
+    (views.collect(), tables, Later { restarts: tree.restarts, way: top.way(), resting })
 }
 
 /// Fills the tables of a new tree.
-pub(super) fn restore(tree: &mut Tree, mut import: Import, tables: Tables) -> io::Result<()> {
+pub(super) fn restore(tree: &mut Tree, mut import: Import, tables: Tables, later: Later) -> io::Result<()> {
     tree.nodes.restore(
         tables.entries,
         (tables.next_passing, tables.generation),
         &mut import,
         tree.env.clock().now(),
     )?;
-    tree.files.restore(tables.files, tables.next_file, |file| OpenFile::restore(&file, &import))?;
-    tree.listings
-        .restore(tables.listings, tables.next_listing, |listing| Listing::restore(listing, &import))?;
+    for (number, view, record) in later.resting {
+        tree.nodes.revive(number, &import.views.get(view).ok_or_else(damaged)?.0, record, None);
+    }
+    for (handle, file) in tables.files {
+        tree.files.insert(handle, OpenFile::restore(&file, &import)?).record(&tree.ledger, handle);
+    }
+    for (handle, listing) in tables.listings {
+        tree.listings.insert(handle, Listing::restore(listing, &import)?);
+    }
     tree.unlocks.restore(tables.owed_unlocks, &import)
 }

@@ -7,7 +7,7 @@ use daos_program::output::Failure;
 use daos_xstream::{Clock, Env, join_all, timeout};
 
 use super::{
-    image::{Image, ParkedImage, VERSION, ViewImage, damaged},
+    image::{Image, ParkedImage, VERSION, VERSION_BEFORE, ViewImage, damaged},
     tables::{
         Import, {self},
     },
@@ -21,6 +21,7 @@ use crate::{
         orders::{Orders, RELEASE},
     },
     state::{
+        ledger::Ledger,
         nodes::ROOT,
         parking::Parked,
         session::{Session, View},
@@ -33,7 +34,7 @@ const MOUNTING_MAX: Duration = Duration::from_secs(3);
 
 /// Takes the mount over from the old server, and serves it whenever the client runs.
 pub fn take(client: &Client, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Kernel>, Failure> {
-    orders.report(&Report::Ready { release: RELEASE.to_owned(), versions: vec![VERSION] })?;
+    orders.report(&Report::Ready { release: RELEASE.to_owned(), versions: vec![VERSION_BEFORE, VERSION] })?;
     let (Order::Restore, descriptors) = orders.wait() else { return Err(damaged().into()) };
     let [device, image] = <[OwnedFd; 2]>::try_from(descriptors).map_err(|_| damaged())?;
     let (device, mut image) = (Device::new(device)?, Image::read(image)?);
@@ -41,13 +42,14 @@ pub fn take(client: &Client, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Ke
         Ok(Parked { request: Request::new(Bytes::from(request))?, is_interrupted, had_no_locks })
     };
     let parked = image.parked.drain(..).map(parked).collect::<io::Result<Vec<_>>>()?;
-    let tree = restore(client, mount, &device, image)?;
+    let tree = restore(client, mount, (&device, Ledger::of_mount(mount, orders, &device)?), image)?;
     // From here on nothing can fail, and nothing runs before the client does.
     let kernel = Kernel::serve(device, Rc::new(tree))?;
     orders.report(&Report::Restored)?;
     let (Order::Go, _) = orders.wait() else { return Err(damaged().into()) };
     orders.report(&Report::Serving)?;
     kernel.run(parked);
+    kernel.tree.ledger.leave(&kernel.tree.will());
     let (tree, orders) = (kernel.tree.clone(), orders.clone());
     super::claim(&kernel.tree, async move || {
         let _ = orders.report(&Report::Claimed);
@@ -59,7 +61,12 @@ pub fn take(client: &Client, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Ke
     Ok(kernel)
 }
 
-fn restore(client: &Client, mount: &Mount, device: &Device, image: Image) -> Result<Tree, Failure> {
+fn restore(
+    client: &Client,
+    mount: &Mount,
+    (device, ledger): (&Device, Ledger),
+    mut image: Image,
+) -> Result<Tree, Failure> {
     let settings = Mount { residents: image.residents, ..mount.clone() };
     let clock = client.env().clock();
     let opened =
@@ -78,13 +85,42 @@ fn restore(client: &Client, mount: &Mount, device: &Device, image: Image) -> Res
         };
         import.views.push((view, nodes.map_err(DaosError::from)?));
     }
-    let mut tree =
-        Tree::new(client.clone(), session, settings, Features(image.features), Invalidator::start(device)?);
-    tree.handovers = image.handovers + 1;
+    session.top.follow(std::mem::take(&mut image.later.way))?;
+    let mut tree = Tree::new(
+        client.clone(),
+        session,
+        settings,
+        Features(image.features),
+        (Invalidator::start(device)?, ledger),
+    );
+    (tree.handovers, tree.restarts) = (image.handovers + 1, image.later.restarts);
     tree.has_lost_changes.set(image.has_lost_changes);
     tree.exports.is_used.set(image.serves_handles);
-    tables::restore(&mut tree, import, image.tables)?;
+    tables::restore(&mut tree, import, image.tables, image.later)?;
+    client
+        .block_on(timeout(clock, clock.now() + MOUNTING_MAX, record_locks(&tree)))
+        .map_err(|_| silence())??;
     Ok(tree)
+}
+
+/// Writes the locks into the ledger. The old server has stored them all.
+async fn record_locks(tree: &Tree) -> Result<(), Failure> {
+    let session = tree.session();
+    let own = session.container.handle().public_name().as_u128();
+    let mut entries =
+        Vec::from_iter(tree.files.image(|file| file.entry.clone()).into_iter().map(|(_, entry)| entry));
+    entries.retain(|entry| tree.ledger.is_on() && entry.locks.owners() > 0 && !entry.view.is_lost());
+    entries.sort_by_key(|entry| entry.number);
+    entries.dedup_by_key(|entry| entry.number);
+    let stored =
+        join_all(entries.iter().map(|entry| session.top.files.locks_of(entry.node().object()))).await;
+    for (entry, stored) in entries.iter().zip(stored) {
+        let locks = stored?.into_iter().filter(|(handle, ..)| *handle == own);
+        entry
+            .locks
+            .record(&tree.ledger, |granted| locks.for_each(|(_, kind, lock)| granted.lock(kind, lock)));
+    }
+    Ok(())
 }
 
 /// Returns the session, and for each image its view. `None`: its handle was evicted, or its snapshot or moment has gone.
@@ -95,9 +131,9 @@ async fn open(
     views: &[ViewImage],
 ) -> Result<(Session, Vec<Option<Rc<View>>>), Failure> {
     let (top, others) = views.split_first().ok_or_else(damaged)?;
-    let writer = (!top.is_read_only).then_some(settings);
+    let settings = &Mount { is_read_only: top.is_read_only, ..settings.clone() };
     let session =
-        Session::inherit(client.container_from_bytes(handles)?, top.epoch.map(Epoch), writer).await?;
+        Session::inherit(client.container_from_bytes(handles)?, top.epoch.map(Epoch), settings).await?;
     let snapshot = async |view: &ViewImage| {
         let Some(past) = view.past() else { return Ok(None) };
         match session.view_of(past).await.map_err(Failure::from) {

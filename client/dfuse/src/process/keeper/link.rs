@@ -46,6 +46,8 @@ pub enum Order {
     Unmounting,
     /// To any server: store what is buffered, and exit.
     Quit,
+    /// To the successor of a killed server, with the descriptors of the last `Keep` and then those of `Mounted`.
+    Restart,
 }
 
 /// From a server to its keeper.
@@ -86,6 +88,9 @@ pub enum Report {
     Serving,
     /// The engines take the successor for the user of the handles.
     Claimed,
+    /// With descriptors for the successor of this server, should it be killed. The first is the program for that.
+    /// They replace the earlier ones, and are void after the next `Serving` or `Failed`.
+    Keep,
 }
 
 /// From `dfuse --upgrade` to a keeper.
@@ -194,7 +199,8 @@ mod tests {
             {"NotPaused":{"attempt":1,"reason":"a"}} {"Failed":{"reason":"a"}} "Restored" "Serving" "Claimed""#,
         );
         // Later keepers also send these.
-        check::<Order>(r#""Unmounting" "Quit""#);
+        check::<Order>(r#""Unmounting" "Quit" "Restart""#);
+        check::<Report>(r#""Keep""#);
         check::<Request>(r#""Upgrade""#);
         check::<Outcome>(
             r#""Begun" {"Upgraded":{"from":"a","to":"b","program":"c","pid":1,"paused_ms":2}} {"Failed":{"reason":"a"}}"#,

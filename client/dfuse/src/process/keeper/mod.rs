@@ -5,7 +5,7 @@
 //! # Invariants
 //!
 //! * The keeper has no client, and never looks into the mount. It is not upgraded, so it stays small.
-//! * It ends as its server does. If it is killed, the server exits.
+//! * It ends as its server does, unless that [crashes] and has left what a successor needs. If it is killed, the server exits.
 //! * It unmounts only its own mount, whatever the path of that has become.
 //! * It obeys only root and its own user.
 #![expect(clippy::disallowed_methods, reason = "the keeper lives in the real world")]
@@ -49,6 +49,7 @@ use crate::{
     },
 };
 
+mod crashes;
 pub mod link;
 pub mod program;
 mod succession;
@@ -72,6 +73,7 @@ struct Keeper {
     attempts: u64,
     /// What the first server has left for its successors.
     kept: Vec<OwnedFd>,
+    crashes: crashes::Crashes,
     watch: Watch,
 }
 
@@ -95,6 +97,8 @@ struct Watch {
     /// What the signals to the keeper or a server ask for.
     urgency: Urgency,
     unmounting: Option<JoinHandle<()>>,
+    /// The descriptors of the server's last `Keep`.
+    keepsakes: Vec<OwnedFd>,
 }
 
 enum Event {
@@ -108,6 +112,10 @@ enum Event {
 
 /// Starts the first server, and returns when the last one has ended.
 pub fn keep(is_premounted: bool) -> Result<ExitCode, Failure> {
+    // Such a mount serves all jobs of the machine, and its death frees little. Servers inherit this.
+    if geteuid().is_root() {
+        let _ = std::fs::write("/proc/self/oom_score_adj", "-1000");
+    }
     let (signals, sender) = UnixStream::pair()?;
     let signals = SignalDelivery::with_pipe(signals, sender, SignalOnly, END_SIGNALS)?;
     let (program, input) = (Program::own()?, io::stdin());
@@ -126,9 +134,12 @@ pub fn keep(is_premounted: bool) -> Result<ExitCode, Failure> {
         count: SignalCount::default(),
         urgency: Urgency::None,
         unmounting: None,
+        keepsakes: Vec::new(),
     };
+    let crashes = crashes::Crashes::default();
     Ok(exit_as(
-        Keeper { program, server, release: String::new(), attempts: 0, kept: Vec::new(), watch }.run()?,
+        Keeper { program, server, release: String::new(), attempts: 0, kept: Vec::new(), crashes, watch }
+            .run()?,
     ))
 }
 
@@ -166,14 +177,25 @@ impl Keeper {
                     }
                 }
                 Event::Caller => drop(listener.as_ref().map(|listener| self.answer(listener))),
+                Event::Said(Report::Failed { reason }, _) => {
+                    warn(&format!("dfuse: the mount cannot go on: {reason}; unmount it, and mount it again"));
+                    self.watch.keepsakes.clear();
+                }
+                Event::Gone if self.restart(false) => {}
                 Event::Gone => break,
-                Event::Late if self.server.is_dying() => {
+                Event::Late if !self.server.is_dying() => drop(self.crashes.reap()),
+                Event::Late if self.restart(true) => {}
+                Event::Late => {
                     self.abort();
                     break;
                 }
                 // Such as the late answer to a pause that was given up.
-                Event::Said(..) | Event::Late => {}
+                Event::Said(..) => {}
             }
+        }
+        self.watch.keepsakes.clear();
+        if self.crashes.reap() {
+            self.abort();
         }
         let status = self.server.process.wait();
         drop(self.watch.unmounting.map(JoinHandle::join));
@@ -232,6 +254,7 @@ impl Watch {
                         self.urgency = self.urgency.max(Urgency::Unmount)
                     }
                     Ok(Heard::Message(Report::Unmounted, _)) => self.phase = Phase::Unmounted,
+                    Ok(Heard::Message(Report::Keep, descriptors)) => self.keepsakes = descriptors,
                     Ok(Heard::Message(report, descriptors)) => return Event::Said(report, descriptors),
                     Ok(Heard::End) => return Event::Gone,
                     Ok(Heard::Unknown) | Err(_) => {}

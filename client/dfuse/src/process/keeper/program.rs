@@ -6,7 +6,7 @@ use std::{
     ffi::OsString,
     fs, io,
     os::{
-        fd::BorrowedFd,
+        fd::{AsRawFd, BorrowedFd},
         unix::{fs::MetadataExt, process::CommandExt},
     },
     path::{Component, Path, PathBuf},
@@ -86,9 +86,22 @@ impl Program {
 
     /// Starts a server with the keeper's command line. Its standard input is the link.
     pub fn start(&self, first: &Order, descriptors: &[BorrowedFd<'_>]) -> io::Result<Server> {
+        self.run(&self.path, first, descriptors)
+    }
+
+    /// The same for the successor of a killed server. The first descriptor is its program.
+    pub fn restart(&self, descriptors: &[BorrowedFd<'_>]) -> io::Result<Server> {
+        self.run(
+            Path::new(&format!("/proc/self/fd/{}", descriptors[0].as_raw_fd())),
+            &Order::Restart,
+            descriptors,
+        )
+    }
+
+    fn run(&self, path: &Path, first: &Order, descriptors: &[BorrowedFd<'_>]) -> io::Result<Server> {
         let (link, other) = Link::pair()?;
         link.send(first, descriptors)?;
-        let mut command = Command::new(&self.path);
+        let mut command = Command::new(path);
         // A program of a release without keepers refuses this flag, and so mounts nothing.
         command.arg0("dfuse-server").arg("--serve").args(env::args_os().skip(1));
         let process = command.envs(self.environment.clone()).stdin(Stdio::from(other)).spawn()?;

@@ -59,7 +59,7 @@ impl Keeper {
         self.watch.wait(&self.server, None, Some(Instant::now()));
         std::mem::replace(&mut self.server, successor).kill();
         if matches!(claimed, Event::Gone) {
-            return Err("the mount has ended just after its handover".to_owned());
+            return Err("the new process has died just after the handover".to_owned());
         }
         let from = std::mem::replace(&mut self.release, release.clone());
         Ok(Outcome::Upgraded {
@@ -85,7 +85,10 @@ impl Keeper {
         };
         let _ = successor.link.send(&Order::Go, &[]);
         let reason = match self.hear(successor, STARTING_MAX, "served") {
-            Ok(Report::Serving) => return Ok((release, since.elapsed())),
+            Ok(Report::Serving) => {
+                self.watch.keepsakes.clear();
+                return Ok((release, since.elapsed()));
+            }
             Ok(_) => self.confusion(),
             Err(reason) => reason,
         };
@@ -99,6 +102,7 @@ impl Keeper {
                 Ok(_) => {}
             }
         }
+        self.watch.keepsakes.clear();
         self.server.kill();
         Err(format!("{reason}, but had just begun; the mount has ended: unmount it, and mount it again"))
     }
@@ -120,7 +124,7 @@ impl Keeper {
                     return Err(reason);
                 }
                 Event::Said(..) | Event::Caller => {}
-                Event::Gone => return Err("the mount has ended".to_owned()),
+                Event::Gone => return Err("the process of the mount has ended".to_owned()),
                 Event::Late => {
                     return Err(format!("process {} of the mount does not answer", self.server.process.id()));
                 }

@@ -6,7 +6,7 @@ use daos::{ObjectId, fs::Kind};
 use daos_xstream::Time;
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::{Access, Entry, Nodes};
+use super::{Access, Entry, NodeRecord, Nodes};
 use crate::{
     fuse::abi::Attr,
     process::handover::{
@@ -17,12 +17,14 @@ use crate::{
 };
 
 impl Nodes {
-    /// Names all entries. Returns the next passing number, and the generation of those.
-    pub fn export(&self, export: &mut Export) -> (u64, u32) {
+    /// Names all entries. Returns the nodes that rest, each with its number and view.
+    pub fn export(&self, export: &mut Export) -> Vec<(u64, usize, NodeRecord)> {
         for entry in self.entries.borrow().values() {
             export.entry(entry);
         }
-        (self.next_number.get(), self.generation)
+        let mut resting = Vec::new();
+        self.each_resting(|number, view, record| resting.push((number, export.view(view), record.clone())));
+        resting
     }
 
     pub fn image_of(&self, entry: &Rc<Entry>, export: &mut Export, now: Time) -> EntryImage {
@@ -73,8 +75,12 @@ impl Nodes {
             entries.extend(has_number.then(|| (entry.number, entry.clone())));
             by_identity.extend(has_identity.then(|| (entry.identity(), entry.clone())));
             by_place.extend(entry.place().filter(|_| has_place).map(|place| (place, entry.clone())));
+            self.awake
+                .get_mut()
+                .extend((has_number && entry.kind != Kind::Directory).then_some(entry.number));
             import.entries.push((entry, view));
         }
+        import.entries.iter().for_each(|(entry, _)| self.record(entry));
         Ok(())
     }
 }

@@ -1,0 +1,182 @@
+//! What the successor of a killed server can learn from neither the kernel nor the engines. The keeper holds it in files in memory.
+//!
+//! The *ledger* has a record for each node, open file and lock that the kernel knows of. The [`Will`] has the rest.
+//!
+//! # Invariants
+//!
+//! * A record is written before the answer that tells the kernel of it. That of a lock goes before the lock does.
+//! * Only the program that has written them reads both, so they are no format.
+//! * A ledger that cannot be written is emptied, and its mount then ends with its server.
+
+use std::{
+    cell::RefCell,
+    fs::File,
+    io::{self, Write},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::FileExt,
+    },
+    rc::Rc,
+};
+
+use daos::Epoch;
+use rustix::fs::{MemfdFlags, Mode, OFlags, memfd_create};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    fuse::Device,
+    log::warn,
+    process::{arguments::Mount, handover::image::damaged, keeper::link::Report, orders::Orders},
+    state::{
+        locks::LockRecord,
+        nodes::NodeRecord,
+        session::{Past, Way},
+    },
+};
+
+mod slots;
+
+pub use slots::Slot;
+use slots::Slots;
+
+#[derive(Serialize, Deserialize)]
+pub enum Record {
+    /// The first record of each ledger. So an empty file is none.
+    Whole,
+    Node(u64, ViewName, NodeRecord),
+    File(FileRecord),
+    Lock(LockRecord),
+    /// Before Linux 6.9: requests that are under way have about this number, or a record of their own.
+    Reached(u64),
+    Request(u64),
+}
+
+/// Names a view beyond its server.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ViewName {
+    /// An eviction ends it, and a restart does not.
+    pub life: u32,
+    pub past: Option<Past>,
+}
+
+/// An open file description.
+#[derive(Serialize, Deserialize)]
+pub struct FileRecord {
+    pub handle: u64,
+    pub node: u64,
+    pub flags: u32,
+    pub caching: u32,
+    pub version: Option<u64>,
+}
+
+/// What changes seldom. It is replaced as a whole.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Will {
+    /// The pool and container handles that have the locks.
+    pub handles: Vec<u8>,
+    /// During a restart: those that are to get the locks.
+    pub heir: Option<Vec<u8>>,
+    /// During a restart: those that have had them, and may be open still.
+    pub former: Option<Vec<u8>>,
+    pub life: u32,
+    pub epoch: Option<Epoch>,
+    pub is_read_only: bool,
+    pub way: Way,
+    pub features: u64,
+    pub residents: Vec<u32>,
+    pub handovers: u64,
+    pub restarts: u64,
+    /// The next passing number when this was written, and the generation of those.
+    pub passing: (u64, u32),
+}
+
+/// It may be off: then it keeps nothing.
+#[derive(Default)]
+pub struct Ledger(RefCell<Option<Book>>);
+
+struct Book {
+    slots: Slots,
+    orders: Rc<Orders>,
+    device: OwnedFd,
+}
+
+impl Ledger {
+    /// A mount with write-back has none: a restart would hide the loss of its buffers.
+    pub fn of_mount(mount: &Mount, orders: &Rc<Orders>, device: &Device) -> io::Result<Self> {
+        if mount.writes_back && !mount.is_read_only {
+            return Ok(Self::default());
+        }
+        let slots = Slots::open(memfd_create("dfuse-ledger", MemfdFlags::CLOEXEC)?.into())?.0;
+        let ledger = Self::of(slots, orders, device)?;
+        ledger.put(Slot::default(), || Record::Whole);
+        Ok(ledger)
+    }
+
+    /// Goes on with the ledger of a killed server. Returns its records too.
+    pub fn open(
+        file: OwnedFd,
+        orders: &Rc<Orders>,
+        device: &Device,
+    ) -> io::Result<(Self, Vec<(Slot, Record)>)> {
+        let (slots, records) = Slots::open(file.into())?;
+        let decode =
+            |(slot, bytes): (Slot, Vec<u8>)| Ok((slot, postcard::from_bytes(&bytes).map_err(|_| damaged())?));
+        let records = records.into_iter().map(decode).collect::<io::Result<Vec<_>>>()?;
+        if !matches!(records.first(), Some((_, Record::Whole))) {
+            return Err(io::Error::other("the killed server could not note the state of the mount"));
+        }
+        Ok((Self::of(slots, orders, device)?, records))
+    }
+
+    fn of(slots: Slots, orders: &Rc<Orders>, device: &Device) -> io::Result<Self> {
+        let book = Book { slots, orders: orders.clone(), device: device.as_fd().try_clone_to_owned()? };
+        Ok(Self(RefCell::new(Some(book))))
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
+    /// Replaces the record in a slot. Returns where it lies now.
+    pub fn put(&self, slot: Slot, record: impl FnOnce() -> Record) -> Slot {
+        let encode = |buffer: &mut Vec<u8>| {
+            postcard::to_extend(&record(), buffer).expect("plain data");
+        };
+        self.write(|book| book.slots.put(slot, encode))
+    }
+
+    pub fn free(&self, slot: Slot) {
+        self.write(|book| book.slots.free(slot));
+    }
+
+    /// Gives the keeper a will, and all else that a successor needs.
+    pub fn leave(&self, will: &Will) {
+        self.write(|book| {
+            let mut file = File::from(memfd_create("dfuse-will", MemfdFlags::CLOEXEC)?);
+            file.write_all(&postcard::to_vec(will).expect("plain data"))?;
+            // The file at the program's path may be of another release by then.
+            let program = rustix::fs::open("/proc/self/exe", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+            let descriptors = [program.as_fd(), book.device.as_fd(), book.slots.file.as_fd(), file.as_fd()];
+            book.orders.report_with(&Report::Keep, &descriptors)
+        });
+    }
+
+    fn write<T: Default>(&self, write: impl FnOnce(&mut Book) -> io::Result<T>) -> T {
+        let mut book = self.0.borrow_mut();
+        let Some(written) = book.as_mut().map(write) else { return T::default() };
+        written.unwrap_or_else(|error| {
+            warn(&format!("dfuse: this mount will end if its server is killed: {error}"));
+            book.take().inspect(|book| book.slots.file.set_len(0).expect("a file in memory can shrink"));
+            T::default()
+        })
+    }
+}
+
+impl Will {
+    pub fn read(file: OwnedFd) -> io::Result<Self> {
+        let file = File::from(file);
+        let mut bytes = vec![0; file.metadata()?.len() as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        postcard::from_bytes(&bytes).map_err(|_| damaged())
+    }
+}
