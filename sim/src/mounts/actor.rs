@@ -1,6 +1,10 @@
 //! One client: it mounts, works in two tasks until the run ends, and mounts again when its handle was evicted.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, OnceCell},
+    rc::Rc,
+    time::Duration,
+};
 
 use daos_dsp::{FsError, mount::Mount};
 use daos_xstream::{Clock, Env, Rng, both};
@@ -8,6 +12,7 @@ use daos_xstream_sim::{Node, SimEnv};
 
 use super::{
     model::{Model, Promise},
+    restart::Legacy,
     system::{Door, Files, System, mount},
 };
 
@@ -17,6 +22,8 @@ pub(super) enum Way {
     WriteBack,
     Default,
     Library,
+    /// By a mount that only reads, after long pauses.
+    Rereading,
     /// By the library, to read everything at the end.
     Audit,
 }
@@ -29,6 +36,8 @@ pub(super) struct Actor {
     /// Names its present container handle.
     pub(super) life: Cell<u64>,
     pub(super) has_ended: Cell<bool>,
+    /// It has one if its mount is restarted in place.
+    pub(super) legacy: OnceCell<Rc<Legacy>>,
 }
 
 /// An actor in one of its lives.
@@ -50,6 +59,7 @@ impl Actor {
             home,
             life: Cell::new(model.next()),
             has_ended: Cell::new(false),
+            legacy: OnceCell::new(),
         })
     }
 
@@ -64,7 +74,7 @@ impl Actor {
             let lived = async {
                 let objects = door.objects(&env).await?;
                 let files = Door::files(&env, &objects).await?;
-                let is_mount = matches!(self.way, Way::WriteBack | Way::Default);
+                let is_mount = matches!(self.way, Way::WriteBack | Way::Default | Way::Rereading);
                 let mount = is_mount.then(|| mount(files.clone(), self.way == Way::WriteBack));
                 let is_parked = Cell::new(false);
                 let mut life =
@@ -72,7 +82,12 @@ impl Actor {
                 if self.way == Way::Audit {
                     return life.audit().await;
                 }
-                if is_mount && life.below(2) == 0 {
+                if self.way == Way::Rereading {
+                    return Box::pin(life.reread(life.current())).await;
+                }
+                if let Some(legacy) = self.legacy.get() {
+                    Box::pin(life.work_until_killed(&objects, legacy)).await?;
+                } else if is_mount && life.below(2) == 0 {
                     life.work_and_hand_over(&objects).await?;
                 }
                 life.work_twice().await?;
@@ -121,6 +136,9 @@ impl Life {
         while self.goes_on() && !self.is_parked.get() {
             // The library takes no leases, and would leave none to others if it came often.
             self.pause(if self.mount.is_some() { 300 } else { 4000 }).await;
+            if model.is_lulled.get() {
+                continue;
+            }
             Box::pin(self.step()).await?;
             model.operations.update(|operations| operations + 1);
         }

@@ -24,11 +24,11 @@ const STEP_MAX: Duration = Duration::from_secs(3);
 const FREEING_MAX: Duration = Duration::from_secs(10);
 
 /// What a program has from before a handover.
-struct Held {
+pub(super) struct Held {
     /// It is open, and has no name.
-    file: Node<SimEnv>,
-    value: u64,
-    lock: Option<(Node<SimEnv>, u64)>,
+    pub(super) file: Node<SimEnv>,
+    pub(super) value: u64,
+    pub(super) lock: Option<(Node<SimEnv>, u64)>,
 }
 
 impl Life {
@@ -57,7 +57,7 @@ impl Life {
         self.check_and_release(held).await
     }
 
-    fn current(&self) -> &Mount<SimEnv> {
+    pub(super) fn current(&self) -> &Mount<SimEnv> {
         self.mount.as_ref().expect("only a mount is handed over")
     }
 
@@ -78,6 +78,10 @@ impl Life {
             self.check_and_release(held).await?;
         }
         self.pause(5000).await;
+        self.hold_files().await
+    }
+
+    pub(super) async fn hold_files(&self) -> Result<Held, FsError> {
         let (mount, model) = (self.current(), &self.actor.model);
         let value = model.next();
         let (home, name) = (self.actor.home.to_string(), format!("held{value}"));
@@ -109,7 +113,7 @@ impl Life {
         Ok(())
     }
 
-    async fn check_and_release(&self, Held { file, value, lock }: Held) -> Result<(), FsError> {
+    pub(super) async fn check_and_release(&self, Held { file, value, lock }: Held) -> Result<(), FsError> {
         let (mount, model) = (self.current(), &self.actor.model);
         if let Some((locked, owner)) = lock {
             self.unlock(mount, &locked, owner).await?;

@@ -3,7 +3,11 @@
 
 use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
-use daos_dsp::mount::{DROPPED_LOCKS, FORGOTTEN_USE};
+use daos_dsp::{
+    UNBEQUEATHED_LOCKS,
+    mount::{DROPPED_LOCKS, FORGOTTEN_USE},
+};
+use daos_dsp_service::RESUMED_STALE_LEASE;
 use daos_xstream::{
     Bug,
     Defect::{self, Listed},
@@ -14,10 +18,13 @@ use serde::Serialize;
 pub mod accounting;
 mod actor;
 pub mod counting;
+pub mod crowd;
 pub mod filling;
 mod handover;
 pub mod history;
 mod model;
+mod rereading;
+mod restart;
 pub mod rogue;
 pub mod scaling;
 pub mod sharing;
@@ -29,6 +36,7 @@ pub use model::{Breach, Promise};
 
 use actor::{Actor, Way};
 use model::Model;
+use restart::Legacy;
 use system::System;
 
 /// Faults of one run, each followed by a pause.
@@ -40,7 +48,7 @@ const EVICTING: Duration = Duration::from_secs(14);
 const LIVENESS_MAX: Duration = Duration::from_secs(120);
 
 /// Each planted bug, its name on the command line, and the promise that it must be seen to break.
-pub const CANARIES: [(&str, Defect, Promise); 7] = [
+pub const CANARIES: [(&str, Defect, Promise); 9] = [
     ("unrecalled-lease", Listed(Bug::UnrecalledLease), Promise::NoStaleRead),
     ("unstored-session", Listed(Bug::UnstoredSession), Promise::NoStaleRead),
     ("unflushed-sync", Listed(Bug::UnflushedSync), Promise::SyncedStays),
@@ -48,6 +56,8 @@ pub const CANARIES: [(&str, Defect, Promise); 7] = [
     ("early-rename", Listed(Bug::EarlyRename), Promise::RenamedIsWhole),
     ("dropped-locks", DROPPED_LOCKS, Promise::OneLockHolder),
     ("forgotten-use", FORGOTTEN_USE, Promise::RemovalFreesAll),
+    ("resumed-stale-lease", RESUMED_STALE_LEASE, Promise::NoStaleRead),
+    ("unbequeathed-locks", UNBEQUEATHED_LOCKS, Promise::OneLockHolder),
 ];
 
 /// How often each procedure has answered with each status.
@@ -160,9 +170,53 @@ fn play(system: &System, model: &Rc<Model>) -> Result<(), Stopped> {
         }
     }
     sim.run_for(Duration::from_secs(3))?;
+    match sim.choose(4) {
+        0 => reread(system, model)?,
+        1 => clients.push(restart_in_place(system, model)?),
+        _ => {}
+    }
     model.is_ending.set(true);
     sim.run_until(LIVENESS_MAX, || clients.iter().all(|client| client.actor.has_ended.get()))?;
     let auditor = Actor::new(model, Way::Audit, 0);
     auditor.start(system, &sim.add_node(1));
     sim.run_until(LIVENESS_MAX, || auditor.has_ended.get())
+}
+
+/// One more mount reads with pauses. In half of the runs an engine loses power meanwhile.
+fn reread(system: &System, model: &Rc<Model>) -> Result<(), Stopped> {
+    let (sim, reader) = (&system.sim, Actor::new(model, Way::Rereading, 0));
+    reader.start(system, &sim.add_node(1));
+    if sim.choose(2) == 0 {
+        sim.run_for(Duration::from_millis(3000 + sim.choose(15_000)))?;
+        let rank = sim.choose(system.engines.len() as u64) as usize;
+        model.note_fault(|| format!("engine {rank} loses power"));
+        system.engines[rank].kill(Loss::Power);
+        sim.run_for(Duration::from_millis(sim.choose(5000)))?;
+        system.start_again(rank)?;
+        model.note_fault(|| "the fault is over".to_owned());
+    }
+    sim.run_until(LIVENESS_MAX, || reader.has_ended.get())
+}
+
+/// One more mount is killed twice, and restarted at once.
+fn restart_in_place(system: &System, model: &Rc<Model>) -> Result<Client, Stopped> {
+    let (sim, legacy) = (&system.sim, Rc::new(Legacy::default()));
+    let node = sim.add_node(1);
+    let live = || {
+        let actor = Actor::new(model, Way::Default, 0);
+        actor.legacy.get_or_init(|| legacy.clone());
+        actor.start(system, &node);
+        sim.run_until(LIVENESS_MAX, || legacy.is_taken.take() || model.is_broken())?;
+        sim.run_for(Duration::from_millis(sim.choose(4000))).map(|()| actor)
+    };
+    let mut actor = live()?;
+    for _ in 0..2 {
+        model.log(|| "the mount with the lock is killed".to_owned());
+        model.doom(actor.life.get());
+        node.kill(Loss::Process);
+        node.restart();
+        actor = live()?;
+    }
+    legacy.is_last.set(true);
+    Ok(Client { node, actor })
 }

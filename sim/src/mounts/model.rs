@@ -109,6 +109,8 @@ pub(super) struct Model {
     pub(super) faults: Cell<u64>,
     /// The folder that others turn to, because its mount is silent.
     pub(super) focus: Cell<Option<usize>>,
+    /// The clients begin no step for a while.
+    pub(super) is_lulled: Cell<bool>,
     pub(super) is_ending: Cell<bool>,
     pub(super) operations: Cell<u64>,
     pub(super) leased: Cell<u64>,
@@ -133,6 +135,7 @@ impl Model {
         Self {
             log,
             focus: Cell::new(None),
+            is_lulled: Cell::new(false),
             counter,
             registers,
             doomed,

@@ -92,13 +92,14 @@ fn failed(error: DsmError) -> FsError {
     DsrError::from(error).into()
 }
 
+pub(super) fn caller(env: &SimEnv) -> Caller<SimEnv> {
+    let endpoint = Endpoint::of(env).unwrap_or_else(|| Endpoint::new(env, EndpointConfig::default()));
+    Caller::new(endpoint, ClientConfig::new(Identity { uid: 0, gid: 0 }))
+}
+
 impl Door {
     pub(super) fn service(&self, env: &SimEnv) -> Service<SimEnv> {
-        let endpoint = Endpoint::of(env).unwrap_or_else(|| Endpoint::new(env, EndpointConfig::default()));
-        Service::of_engines(
-            Caller::new(endpoint, ClientConfig::new(Identity { uid: 0, gid: 0 })),
-            self.0.clone(),
-        )
+        Service::of_engines(caller(env), self.0.clone())
     }
 
     /// A client of the library.

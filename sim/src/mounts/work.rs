@@ -17,10 +17,10 @@ use super::{
     system::{Files, attributes},
 };
 
-const FOLDERS: usize = 4;
+pub(super) const FOLDERS: usize = 4;
 /// In the first block, in the first cell, and in the second one.
-const PLACES: [u64; 4] = [8, 2048, 8192, (1 << 20) + 64];
-const NAMES: usize = 2;
+pub(super) const PLACES: [u64; 4] = [8, 2048, 8192, (1 << 20) + 64];
+pub(super) const NAMES: usize = 2;
 /// The way from a folder to the link in its subfolders.
 const NESTED: [&str; 3] = ["outer", "inner", "symlink"];
 /// Of one append. The first block holds a whole number of them.
@@ -42,12 +42,16 @@ pub(super) fn published(value: u64) -> Vec<u8> {
 }
 
 /// The number that some bytes begin with. A short read has found a place beyond the end.
-fn number_in(bytes: &[u8]) -> u64 {
+pub(super) fn number_in(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(NOTHING, |bytes| u64::from_le_bytes(*bytes))
 }
 
-fn number_of_link(target: Option<&Vec<u8>>) -> u64 {
+pub(super) fn number_of_link(target: Option<&Vec<u8>>) -> u64 {
     target.map_or(NOTHING, |target| String::from_utf8_lossy(target).parse().unwrap_or(u64::MAX))
+}
+
+pub(super) fn whole_lock(owner: u64) -> FileLock {
+    FileLock { owner, process: 1, first: 0, last: u64::MAX, exclusive: true }
 }
 
 /// `None` for what is absent.
@@ -128,7 +132,7 @@ impl Life {
         Ok(Some(number))
     }
 
-    async fn read(
+    pub(super) async fn read(
         &self,
         register: &str,
         read: impl Future<Output = Result<u64, FsError>>,
@@ -371,15 +375,7 @@ impl Life {
             return Ok(None);
         }
         let (model, owner) = (self.model(), self.model().next());
-        if mount
-            .lock(
-                &file,
-                LockKind::Flock,
-                FileLock { owner, process: 1, first: 0, last: u64::MAX, exclusive: true },
-            )
-            .await?
-            .is_some()
-        {
+        if mount.lock(&file, LockKind::Flock, whole_lock(owner)).await?.is_some() {
             return Ok(None);
         }
         if !model.is_doomed(self.number)

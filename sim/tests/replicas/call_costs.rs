@@ -199,3 +199,11 @@ fn of_sx_at_64_vpools() {
 fn of_sx_at_1024_vpools() {
     STRIPED.check(1024);
 }
+
+#[test]
+fn a_change_waits_briefly_for_a_thousand_readers() {
+    let waits =
+        [1, 1000].map(|readers| daos_sim::mounts::crowd::wait_of_a_change(readers).expect("all see it"));
+    println!("{waits:?}");
+    assert!(waits[1].as_millis() <= 300);
+}

@@ -41,12 +41,13 @@ fn lost_with_heir(seed: u64, bug: Option<Bug>) -> usize {
 /// With two copies the second was struck off when the first took over, until it had caught up. One more loss in that time lost everything.
 #[test]
 fn the_second_copy_can_serve_throughout_a_takeover() {
-    assert!((0..5).all(|seed| lost_with_heir(seed, None) == 0));
     let is_survived = |seed: &u64| {
         let lost = AssertUnwindSafe(|| lost_with_heir(*seed, Some(Bug::ForgottenLevelling)));
         catch_unwind(lost).is_ok_and(|lost| lost == 0)
     };
-    assert!(!(0..20).all(|seed| is_survived(&seed)), "nobody notices the canary");
+    // Few seeds have a write in flight that matters, and each change of a message makes them others.
+    let telling = (0..200).find(|seed| !is_survived(seed)).expect("nobody notices the canary");
+    assert!((0..5).chain([telling]).all(|seed| lost_with_heir(seed, None) == 0));
 }
 
 /// Blocks decayed that nobody read. Then the holder of their copy started again, and was made equal: damage covered the only good bytes.
