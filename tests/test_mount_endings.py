@@ -159,13 +159,13 @@ def waits_for_a_page(server):
     return False
 
 
-@pytest.mark.parametrize("home", ["default"], indirect=True)
 @pytest.mark.parametrize(("whom", "goes_on"), [("keeper", False), *itertools.product(["server", "crash"], [False, True])])
 def test_a_kill_during_an_invalidation_leaves_no_call_hanging(home, whom, goes_on):
+    home.writes_back = False
     root = home.mount()
     for _ in range(0 if goes_on or whom == "keeper" else 2):
         home.kill_server(root)
-    keeper, server = home.processes[root], home.server(root)
+    keeper, server = home.processes[root], state(root)["pid"]
     home.engine.run("prlimit", "--core=0", f"--pid={server}")
     command = ["prlimit", "--core=0", sys.executable, "-c", MAPPING, root / "file"]
     with ExitStack() as stack:

@@ -30,7 +30,8 @@ impl Life {
                 self.pause(2000).await;
             }
             model.is_lulled.set(true);
-            self.pause(3000).await;
+            // No lease is granted beside the write lease of another mount.
+            clock.sleep_until(clock.now() + if self.below(4) == 0 { IDLE / 7 } else { IDLE }).await;
             for folder in 0..FOLDERS {
                 self.read_folder(mount, folder, &mut kept).await?;
             }
