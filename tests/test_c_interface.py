@@ -111,6 +111,8 @@ def test_another_user_cannot_lead_a_path_into_a_container(sdk, shared_engine, fo
         (folder / "link").symlink_to(own)
         assert resolved(own / "a/b") == resolved(folder / "link/a/b") == found
         assert resolved(folder / "a/b") == f"error {errno.ENODATA}"
+        (own / "a").mkdir()
+        assert resolved(home.mount(path="/a") / "b") == found
 
         marked = {
             "own": (0, 0o755),

@@ -3,6 +3,7 @@
 DAOS_KILLS sets the number of kills of the long test.
 """
 
+import ctypes
 import errno
 import fcntl
 import mmap
@@ -10,6 +11,7 @@ import os
 import random
 import signal
 import sqlite3
+import struct
 import subprocess
 import time
 from contextlib import ExitStack, closing, suppress
@@ -98,6 +100,56 @@ def test_a_reader_sees_what_another_mount_has_written_meanwhile(home):
                 writer.write(letter * size)
                 writer.truncate()
             assert os.pread(file.fileno(), 40_000, 0) == letter * size
+
+
+def test_locks_through_two_entries_of_one_file_stay(home):
+    root, other = home.mount(), home.mount()
+    (other / "file").touch()
+    home.engine.run("daos", "container", "create-snap", "tank", home.label, "--snap", "then")
+    with open(root / "file", "r+b") as live, open(root / ".snapshots/then/file", "rb") as past:
+        fcntl.lockf(past, fcntl.LOCK_SH, 10, 100)
+        fcntl.lockf(live, fcntl.LOCK_EX, 10, 0)
+        home.kill_server(root)
+        for start in (0, 100):
+            assert loads.is_refused(lambda one, how, start=start: fcntl.lockf(one, how, 10, start), other / "file")
+    assert not loads.is_refused(fcntl.lockf, other / "file")
+
+
+def test_a_mapping_stores_only_its_own_bytes_after_a_kill(home):
+    root, other = home.mount(), home.mount()
+    (other / "file").write_bytes(b"." * 8192)
+    with open(root / "file", "r+b") as file, mmap.mmap(file.fileno(), 0) as memory, open(other / "file", "r+b") as theirs:
+        assert memory[:1] == b"."
+        home.kill_server(root)
+        os.pwrite(theirs.fileno(), b"other", 10)
+        wait_until("the page is dropped", lambda: memory[10:15] == b"other")
+        os.pwrite(theirs.fileno(), b"OTHER", 10)
+        memory[:4] = b"mine"
+        memory.flush()
+    assert (other / "file").read_bytes()[:16] == b"mine......OTHER."
+
+
+def test_a_file_that_was_opened_by_its_handle_comes_back(home):
+    root, other = home.mount(), home.mount()
+    home.output(other, "mkdir -p a/b; echo text >a/b/file")
+    libc, handle = ctypes.CDLL(None), ctypes.create_string_buffer(struct.pack("Ii", 128, 0), 136)
+    assert libc.name_to_handle_at(-100, bytes(other / "a/b/file"), handle, ctypes.byref(ctypes.c_int()), 0) == 0
+    mount = os.open(root, os.O_RDONLY)
+    with open(libc.open_by_handle_at(mount, handle, os.O_RDWR), "r+b", buffering=0) as file:
+        os.close(mount)
+        for _ in range(2):
+            home.kill_server(root)
+            assert os.pread(file.fileno(), 10, 0) == b"text\n"
+
+
+def test_the_successor_looks_for_no_library_on_its_own_mount(home, folder):
+    environment = {**home.engine.environment, "LD_LIBRARY_PATH": f"{folder}/lib", "HOME": str(folder)}
+    with subprocess.Popen(["dfuse", "--foreground", f"tank/{home.label}", folder], env=environment):
+        try:
+            wait_until("it serves", lambda: os.path.ismount(folder))
+            home.kill_server(folder)
+        finally:
+            home.engine.run("umount", "--force", "--lazy", folder)
 
 
 def test_numbers_of_snapshots_are_not_given_twice(home):

@@ -4,6 +4,7 @@ import json
 import os
 
 import pytest
+from cluster import wait_until
 from mounts import state
 
 only_default = pytest.mark.parametrize("home", ["default"], indirect=True)
@@ -21,7 +22,7 @@ def test_it_shows_the_folder_and_its_past(home):
     assert (whole / "sets/cats and dogs/a/file").read_text() == "new"
     assert (root / ".snapshots/then/a/file").read_text() == "old\n" and not (root / ".snapshots/before").exists()
     assert (home.mount("--snapshot=then", path="/sets/cats and dogs") / "a/file").read_text() == "old\n"
-    assert os.getxattr(root, "user.daos") == os.getxattr(whole, "user.daos") + b"/sets/cats and dogs"
+    assert os.getxattr(root, "user.daos") == os.getxattr(whole, "user.daos") + b"#/sets/cats and dogs"
     (whole / "sets/cats and dogs").chmod(0o700)
     assert root.stat().st_mode & 0o777 == 0o700
 
@@ -38,13 +39,24 @@ def test_what_is_no_folder_is_refused(home, folder, path, words):
 
 
 @only_default
-def test_it_follows_its_folder_through_a_move_an_upgrade_and_a_kill(home):
+def test_it_follows_its_folder_through_a_move_an_upgrade_a_kill_and_an_eviction(home):
     whole = home.mount()
     home.output(whole, "mkdir -p a/b c; echo own >a/b/file")
     root = home.mount(path="/a/b")
+    home.engine.run("daos", "container", "create-snap", "tank", home.label, "--snap", "earlier")
     home.output(whole, "mv a/b c/d; mkdir a/b; echo other >a/b/file")
-    for step in (lambda: None, lambda: home.engine.run("dfuse", "--upgrade", root), lambda: home.kill_server(root)):
+    home.engine.run("daos", "container", "create-snap", "tank", home.label, "--snap", "later")
+
+    def evict():
+        home.engine.run("dmg", "pool", "evict", "tank")
+        for mount in (root, whole):
+            wait_until("it is open again", lambda mount=mount: home.shell(mount, "touch new && rm new").returncode == 0)
+
+    for step in (lambda: None, lambda: home.engine.run("dfuse", "--upgrade", root), lambda: home.kill_server(root), evict):
         step()
+        assert [(root / f".snapshots/{name}/file").read_text() for name in ("earlier", "later")] == ["own\n"] * 2
+        # A listing finds the root of each snapshot again.
+        assert home.output(root, "ls -l .snapshots >/dev/null; ls .snapshots/later") == "file"
         assert (root / "file").read_text() == "own\n" and root.stat().st_nlink == 2
         assert state(root)["container"] == f"tank/{home.label}/c/d"
         found = home.engine.run("daos", "filesystem", "find", root).stdout

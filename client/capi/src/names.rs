@@ -81,7 +81,9 @@ impl Named {
         let path = path::absolute(path).map_err(|_| Fault::INVAL)?;
         for parent in path.ancestors() {
             let Some(marker) = Marker::at(parent) else { continue };
-            let named = Self::parse(marker.value.strip_prefix(b"DAOS.POSIX://").ok_or(Fault::INVAL)?)?;
+            // The path of a mounted subfolder follows a `#`.
+            let value = marker.value.strip_prefix(b"DAOS.POSIX://").ok_or(Fault::INVAL)?;
+            let named = Self::parse(&Vec::from_iter(value.splitn(2, |byte| *byte == b'#')).concat())?;
             marker.check(parent, (&named.pool, &named.container))?;
             let rest = path.strip_prefix(parent).map_err(|_| Fault::INVAL)?.as_os_str().as_bytes();
             let parts = [named.rest, (!rest.is_empty()).then(|| [b"/", rest].concat())];

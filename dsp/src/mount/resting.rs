@@ -44,8 +44,23 @@ impl<E: Env> Resting<E> {
 pub struct Whereabouts<'a, E: Env> {
     /// Its folder and its name, unless it has lost that.
     pub name: Option<(&'a Node<E>, &'a [u8])>,
+    /// If its folder has no node: the [document](Node::document) of its entry, and its name.
+    pub entry: Option<(ObjectId, &'a [u8])>,
     /// It has had several names.
     pub is_linked: bool,
+}
+
+impl<E: Env> Default for Whereabouts<'_, E> {
+    fn default() -> Self {
+        Self { name: None, entry: None, is_linked: false }
+    }
+}
+
+impl<E: Env> Node<E> {
+    /// The folder, the part of a folder or the table that has its inode.
+    pub fn document(&self) -> ObjectId {
+        self.0.at.borrow().document.id()
+    }
 }
 
 impl<E: Env> Mount<E> {
@@ -73,7 +88,10 @@ impl<E: Env> Mount<E> {
         is_folder: bool,
         seen: Whereabouts<'_, E>,
     ) -> Result<Node<E>, FsError> {
-        let (inner, name) = (&self.0, seen.name.map_or(&b"(no name)"[..], |(_, name)| name));
+        let (inner, name) = (
+            &self.0,
+            seen.name.map(|(_, name)| name).or(seen.entry.map(|(_, name)| name)).unwrap_or(b"(no name)"),
+        );
         if object == inner.root.object() {
             return Ok(self.root());
         }
@@ -84,9 +102,13 @@ impl<E: Env> Mount<E> {
             (Some(node), _) => node,
             (None, named) => {
                 // A file without a name is in the table of links, or nowhere.
-                let at = match named {
-                    Some((parent, name)) => parent.directory()?.place_of(name),
-                    None => inner.shared.linked_place(object),
+                let at = match (named, seen.entry.filter(|_| !seen.is_linked)) {
+                    (Some((parent, name)), _) => parent.directory()?.place_of(name),
+                    (None, Some((document, name))) => Place {
+                        document: Rc::new(Document::open(&inner.shared.targets, document)?),
+                        dkey: name.to_vec(),
+                    },
+                    (None, None) => inner.shared.linked_place(object),
                 };
                 let directory = is_folder.then(|| Directory::new(&inner.shared, object, at.clone()));
                 inner.cache.add(object, at, directory.transpose()?)

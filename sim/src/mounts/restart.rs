@@ -110,5 +110,5 @@ impl Life {
 }
 
 fn revived(mount: &Mount<SimEnv>, file: ObjectId) -> Result<Node<SimEnv>, FsError> {
-    mount.node_at(file, false, Whereabouts { name: None, is_linked: false })
+    mount.node_at(file, false, Whereabouts::default())
 }

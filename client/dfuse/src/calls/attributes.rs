@@ -65,15 +65,7 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
 /// about to start.
 pub async fn stat_root(tree: &Tree, root: &Rc<Entry>) -> Result<Seen, Refused> {
     let (root, known) = (root.clone(), tree.root_seen.borrow().clone());
-    let stat = async move {
-        match root.view.fs.stat(&root.node()).await {
-            // It is a subfolder, and was moved.
-            Err(FsError::NotFound(_)) if root.view.locate_root().await.is_ok() => {
-                root.view.fs.stat(&root.node()).await
-            }
-            seen => seen,
-        }
-    };
+    let stat = async move { root.view.stat_root().await };
     let seen = match known {
         None => stat.await?,
         Some(known) => {

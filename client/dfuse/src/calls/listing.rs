@@ -73,7 +73,12 @@ impl Page {
 pub async fn open(tree: &Tree, call: &Call) -> Outcome {
     let handle = call.number();
     let is_past = matches!(&*begin(tree, call, handle).await?, Listing::Folder(folder, _) if folder.view.epoch.is_some());
-    let flags = if is_past { FOPEN_CACHE_DIR | FOPEN_KEEP_CACHE } else { 0 };
+    // After an eviction the root may show a newer snapshot.
+    let flags = if is_past && (call.node() != ROOT || tree.is_without_opens) {
+        FOPEN_CACHE_DIR | FOPEN_KEEP_CACHE
+    } else {
+        0
+    };
     Ok(Reply { opened: Some(Opened::Folder(handle)), ..Reply::of(&OpenOut { handle, flags, unused: 0 }) })
 }
 

@@ -43,7 +43,7 @@ pub fn is_folder(tree: &Tree, parent: u64, name: &[u8]) -> bool {
 /// Attributes of the folder: those of the root, but that nobody can change it.
 pub async fn attributes(tree: &Tree) -> Result<AttrOut, Refused> {
     let root = tree.nodes.get(ROOT)?;
-    let attr = answers::attr(SNAPSHOTS, &root.view.fs.stat(&root.node()).await?);
+    let attr = answers::attr(SNAPSHOTS, &root.view.stat_root().await?);
     // One link tells `find` that the folders in it are not counted.
     let attr = Attr { mode: attr.mode & !0o7777 | 0o555, nlink: 1, ..attr };
     Ok(answers::attr_out(attr, tree.settings.believed))

@@ -22,8 +22,12 @@ use daos_xstream_local::mounts::Frame;
 
 use crate::{
     calls::{Call, past},
-    errors::{EAGAIN, EINVAL, ENOTTY, EOPNOTSUPP, Refused},
-    state::{nodes::Entry, session::Session, tree::Tree},
+    errors::{EAGAIN, EINVAL, ENOENT, ENOTTY, EOPNOTSUPP, Refused},
+    state::{
+        nodes::Entry,
+        session::{Past, Session},
+        tree::Tree,
+    },
 };
 
 /// The versions of a path that a mount lists. Each takes some requests, and a call has to end in time.
@@ -65,10 +69,7 @@ impl Asker<'_> {
         };
         match question {
             Question::Removals(only, cursor) => undo::encode(self.removals(only.as_deref(), &cursor).await),
-            Question::PathAt(epoch) => {
-                let path = top.files.path_at(&(self.folder.node().object(), epoch), epoch).await;
-                undo::encode(path.map(|path| self.below_root(&path?)).map_err(Failure::from))
-            }
+            Question::PathAt(epoch) => undo::encode(self.path_at(epoch).await),
             Question::Times(epochs) => {
                 let timeline = container.timeline().await.map_err(Failure::from);
                 undo::encode(
@@ -102,10 +103,19 @@ impl Asker<'_> {
         Ok(self.session.top.locate_root().await? + path)
     }
 
-    /// The path within a folder of `.snapshots` for one of the container.
-    fn below_root(&self, path: &[u8]) -> Option<Vec<u8>> {
-        let rest = path.strip_prefix(self.session.path.as_bytes())?;
-        (rest.is_empty() || rest.starts_with(b"/")).then(|| rest.to_vec())
+    /// The folder's path within `.snapshots/@EPOCH`.
+    async fn path_at(&self, epoch: Epoch) -> Result<Option<Vec<u8>>, Failure> {
+        let top = &self.session.top;
+        let path = top.files.path_at(&(self.folder.node().object(), epoch), epoch).await?;
+        let Some(path) = path.as_ref().filter(|_| !top.way().is_empty()) else { return Ok(path) };
+        let root = match self.session.view_of(Past::Moment(epoch)).await.map_err(Failure::from) {
+            Err(failure) if failure.status == ENOENT.number() => return Ok(None),
+            view => view?.path(),
+        };
+        Ok(path
+            .strip_prefix(&root[..])
+            .filter(|rest| rest.is_empty() || rest.starts_with(b"/"))
+            .map(<[u8]>::to_vec))
     }
 
     fn owns(&self, version: &FileVersion) -> bool {

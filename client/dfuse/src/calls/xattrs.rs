@@ -77,6 +77,8 @@ pub async fn get(tree: &Tree, call: &Call) -> Outcome {
             let session = tree.session();
             let handle = session.container.handle();
             let path = session.top.locate_root().await?;
+            // A reader that would drop the path refuses this character.
+            let path = if path.is_empty() { path } else { format!("#{path}") };
             format!("DAOS.POSIX://{}/{}{path}", handle.pool().pool(), handle.container()).into_bytes()
         }
         STATE if call.node() == ROOT => tree.state(&tree.session().top.locate_root().await?),

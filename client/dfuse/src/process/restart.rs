@@ -14,7 +14,7 @@
 //! * A successor may be killed at any step. The next one ends that restart first.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet, hash_map::Entry},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet, hash_map::Entry},
     os::fd::OwnedFd,
     rc::Rc,
     time::Duration,
@@ -22,7 +22,7 @@ use std::{
 
 use daos::{Client, Container, DaosError, ObjectId, fs::LockSet};
 use daos_program::output::Failure;
-use daos_xstream::{Clock, Env, Time, join_all};
+use daos_xstream::{Class, Clock, Env, Spawn, Time, join_all};
 use rustix::fs::OFlags;
 
 use crate::{
@@ -84,7 +84,22 @@ pub fn restart(
         take_over(&tree, will, records, begun).await?;
         Ok::<_, Failure>(tree)
     })?;
-    Ok(Kernel::serve(device, Rc::new(tree))?)
+    let kernel = Kernel::serve(device, Rc::new(tree))?;
+    // Their originals have gone, so a mapping that changed one would store all of it.
+    let mapped = kernel
+        .tree
+        .files
+        .all()
+        .into_iter()
+        .filter_map(|handle| kernel.tree.files.get(handle).ok())
+        .filter(|file| file.entry.pages.may_be_mapped());
+    let (mapped, tree) = (BTreeSet::from_iter(mapped.map(|file| file.entry.number)), kernel.tree.clone());
+    client.env().scheduler().spawn(Class::Foreground, "drop mapped pages", async move {
+        for number in mapped {
+            tree.invalidator.drop_pages(number).await;
+        }
+    });
+    Ok(kernel)
 }
 
 async fn take_over(
@@ -160,8 +175,13 @@ async fn revive(tree: &Tree, records: Vec<(Slot, Record)>) -> Result<(Vec<Rc<Ope
         file.map_or(Some(slot), |file| file.entry.locks.revive(slot, lock))
             .inspect(|spare| tree.ledger.free(*spare));
     }
-    let locked =
-        files.iter().filter_map(|file| Some((file.node.object(), file.entry.locks.granted()?))).collect();
+    // Several entries can show one file: those of snapshots, and stand-ins.
+    let sets = files.iter().filter_map(|file| Some((file.node.object(), file.entry.locks.granted()?)));
+    let mut granted =
+        Vec::from_iter(sets.flat_map(|(file, set)| Vec::from_iter(set.iter().map(|lock| (file, lock)))));
+    granted.sort_by_key(|(_, (_, lock))| lock.exclusive);
+    let mut locked = Locked::new();
+    granted.into_iter().for_each(|(file, (kind, lock))| locked.entry(file).or_default().lock(kind, lock));
     Ok((files, locked))
 }
 

@@ -40,6 +40,10 @@ pub type Node = mount::Node<ClientEnv>;
 /// The folders from below a container's root down to the one that is mounted, each with its name.
 pub type Way = Vec<(ObjectId, Vec<u8>)>;
 
+fn path_of(way: &Way) -> Vec<u8> {
+    way.iter().flat_map(|(_, name)| [b"/", &name[..]]).flatten().copied().collect()
+}
+
 /// One pair of handles. A mount that was evicted goes on with a new session.
 pub struct Session {
     pub pool: Pool,
@@ -48,8 +52,6 @@ pub struct Session {
     pub watch: Watch<ClientEnv>,
     /// What the root shows.
     pub top: Rc<View>,
-    /// See [`Mount::path`].
-    pub path: String,
     past: RefCell<HashMap<Past, Weak<View>>>,
     pub settled: Settled,
 }
@@ -108,6 +110,11 @@ impl View {
         self.way.borrow().iter().map(|(node, name)| (node.object(), name.clone())).collect()
     }
 
+    /// The path at which the mounted folder was seen last.
+    pub fn path(&self) -> Vec<u8> {
+        path_of(&self.way())
+    }
+
     pub fn nodes_of_way(&self) -> Vec<Node> {
         self.way.borrow().iter().map(|(node, _)| node.clone()).collect()
     }
@@ -116,7 +123,7 @@ impl View {
     pub fn follow(&self, way: Way) -> Result<(), FsError> {
         for (object, name) in way {
             let parent = self.root();
-            let seen = Whereabouts { name: Some((&parent, &name)), is_linked: false };
+            let seen = Whereabouts { name: Some((&parent, &name)), ..Whereabouts::default() };
             let node = self.fs.node_at(object, true, seen)?;
             self.way.borrow_mut().push((node, name));
         }
@@ -141,11 +148,24 @@ impl View {
         Ok(way)
     }
 
+    /// The attributes of the mounted folder, wherever others have moved it.
+    pub async fn stat_root(&self) -> Result<mount::Seen, FsError> {
+        match self.fs.stat(&self.root()).await {
+            Err(FsError::NotFound(_)) if Box::pin(self.locate_root()).await.is_ok() => {
+                self.fs.stat(&self.root()).await
+            }
+            seen => seen,
+        }
+    }
+
     /// The path that the mounted folder has now, wherever others have moved it. That of the container's root is empty.
     pub async fn locate_root(&self) -> Result<String, FsError> {
-        let (root, gone) = (self.root().object(), || FsError::NotFound("the mounted folder".to_owned()));
-        let mut path =
-            Vec::from_iter(self.way().into_iter().flat_map(|(_, name)| [b"/".to_vec(), name]).flatten());
+        self.enter_folder(self.root().object(), self.path()).await
+    }
+
+    /// Has the root show a folder, which was last seen at `path`. Returns its path here.
+    async fn enter_folder(&self, root: ObjectId, mut path: Vec<u8>) -> Result<String, FsError> {
+        let gone = || FsError::NotFound("the mounted folder".to_owned());
         for is_last in [false, true] {
             match self.descend(&path).await {
                 Ok(way) if way.last().is_none_or(|(node, _)| node.object() == root) => {
@@ -211,7 +231,7 @@ impl Session {
 
     /// Has the root show the folder of the mount's path.
     async fn enter(self, mount: &Mount) -> Result<Self, Failure> {
-        match self.top.descend(self.path.as_bytes()).await {
+        match self.top.descend(mount.path.as_bytes()).await {
             Ok(way) => drop(self.top.way.replace(way)),
             Err(error) => {
                 let _ = self.top.fs.end().await;
@@ -241,8 +261,14 @@ impl Session {
     }
 
     /// The same after an eviction. If the pool has become read-only, so does the mount.
-    pub async fn reopen(client: &Client, mount: &Mount) -> Result<Self, Failure> {
-        Self::reopen_whole(client, mount).await?.enter(mount).await
+    /// It keeps its folder, wherever that is by now, unless the container is another one.
+    pub async fn reopen(&self, client: &Client, mount: &Mount) -> Result<Self, Failure> {
+        let session = Self::reopen_whole(client, mount).await?;
+        if session.container.handle().container() != self.container.handle().container() {
+            return session.enter(mount).await;
+        }
+        session.top.follow(self.top.way())?;
+        Ok(session)
     }
 
     /// The same with the container's root as the root.
@@ -289,19 +315,10 @@ impl Session {
     fn new(container: Container, fs: Fs<Objects<ClientEnv>>, mount: &Mount) -> Self {
         let (pool, watch) = (container.pool(), Watch::new(&fs));
         let meter = Rc::new(Meter::new(pool.clone(), container.clone()));
-        let (top, path) = (View::new(fs, (!mount.is_read_only).then_some(mount), None), mount.path.clone());
+        let top = View::new(fs, (!mount.is_read_only).then_some(mount), None);
         // No spare view has it.
         top.life.set(container.env().rng().next_u64() as u32 | 1);
-        Self {
-            pool,
-            container,
-            meter,
-            watch,
-            top,
-            path,
-            past: RefCell::default(),
-            settled: Settled::default(),
-        }
+        Self { pool, container, meter, watch, top, past: RefCell::default(), settled: Settled::default() }
     }
 
     /// A view that shows nothing yet, for the stale nodes of another process.
@@ -315,6 +332,11 @@ impl Session {
 
     /// The view of a snapshot or moment. It lasts while the kernel knows one of its nodes.
     pub async fn view_of(&self, past: Past) -> Result<Rc<View>, DaosError> {
+        self.view_behind(past, &self.top.way()).await
+    }
+
+    /// The same before the root has gone its way.
+    pub async fn view_behind(&self, past: Past, way: &Way) -> Result<Rc<View>, DaosError> {
         let known = || self.past.borrow().get(&past).and_then(Weak::upgrade);
         if let Some(view) = known() {
             return Ok(view);
@@ -322,7 +344,13 @@ impl Session {
         let (Past::Snapshot(epoch) | Past::Moment(epoch)) = past;
         let fs = self.container.mount_at(epoch).await?;
         let view = View::new(fs, None, Some((self.top.clone(), past)));
-        view.way.replace(view.descend(self.path.as_bytes()).await?);
+        if let Some((root, _)) = way.last() {
+            match view.enter_folder(*root, path_of(way)).await {
+                // The folder is younger than that. Another one may have had its path.
+                Err(FsError::NotFound(_)) => drop(view.way.replace(view.descend(&path_of(way)).await?)),
+                entered => drop(entered?),
+            }
+        }
         let view = known().unwrap_or(view);
         let mut views = self.past.borrow_mut();
         if views.len() == views.capacity() {

@@ -171,7 +171,7 @@ impl Tree {
         let (name, lost) = (self.settings.name(), self.session());
         // Without opens the kernel never follows a path again. So its nodes go on, with the same files.
         let same = self.is_without_opens.then(|| self.settings.pinned(&lost.container, lost.top.epoch));
-        let session = Session::reopen(&self.client, same.as_ref().unwrap_or(&self.settings)).await.map_err(
+        let session = lost.reopen(&self.client, same.as_ref().unwrap_or(&self.settings)).await.map_err(
             |Failure { status, message, .. }| {
                 warn(&format!("dfuse: {name} was evicted, and cannot be opened again: {message}"));
                 let refused = Refused::of_status(status);

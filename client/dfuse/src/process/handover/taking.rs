@@ -24,7 +24,7 @@ use crate::{
         ledger::Ledger,
         nodes::ROOT,
         parking::Parked,
-        session::{Session, View},
+        session::{Session, View, Way},
         tree::Tree,
     },
 };
@@ -69,8 +69,11 @@ fn restore(
 ) -> Result<Tree, Failure> {
     let settings = Mount { residents: image.residents, ..mount.clone() };
     let clock = client.env().clock();
-    let opened =
-        timeout(clock, clock.now() + MOUNTING_MAX, open(client, &settings, &image.handles, &image.views));
+    let opened = timeout(
+        clock,
+        clock.now() + MOUNTING_MAX,
+        open(client, &settings, (&image.handles, &image.later.way), &image.views),
+    );
     let silence =
         || Failure::new(110, "no engine answers the new program; dmg system check says what is wrong");
     let (session, views) = client.block_on(opened).map_err(|_| silence())??;
@@ -127,7 +130,7 @@ async fn record_locks(tree: &Tree) -> Result<(), Failure> {
 async fn open(
     client: &Client,
     settings: &Mount,
-    handles: &[u8],
+    (handles, way): (&[u8], &Way),
     views: &[ViewImage],
 ) -> Result<(Session, Vec<Option<Rc<View>>>), Failure> {
     let (top, others) = views.split_first().ok_or_else(damaged)?;
@@ -136,7 +139,7 @@ async fn open(
         Session::inherit(client.container_from_bytes(handles)?, top.epoch.map(Epoch), settings).await?;
     let snapshot = async |view: &ViewImage| {
         let Some(past) = view.past() else { return Ok(None) };
-        match session.view_of(past).await.map_err(Failure::from) {
+        match session.view_behind(past, way).await.map_err(Failure::from) {
             Err(failure) if failure.is_gone => Ok(None),
             opened => opened.map(Some),
         }

@@ -14,6 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rustix::process::Signal;
+
 use super::{Keeper, Phase};
 use crate::{log::warn, process::ending::Urgency};
 
@@ -24,6 +26,9 @@ const CRASHES_WITHIN: Duration = Duration::from_secs(60);
 const ENDLESS_RESTARTS: &str = "DFUSE_ENDLESS_RESTARTS";
 /// The time for the threads of a dying server that are not stuck in the kernel.
 const DYING: Duration = Duration::from_millis(50);
+
+/// A successor that has no handles by then may be waiting for a file on its own mount.
+const RESTART_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub(super) struct Crashes {
@@ -41,6 +46,15 @@ impl Crashes {
 }
 
 impl Keeper {
+    /// Kills a successor that does not get on. The mount then ends.
+    pub(super) fn end_late_restart(&mut self) {
+        if self.watch.restart_ends.take_if(|end| *end <= Instant::now()).is_some() {
+            warn("dfuse: the new server does not start; unmount it, and mount it again");
+            self.watch.keepsakes.clear();
+            self.server.signal(Signal::KILL);
+        }
+    }
+
     /// Starts a successor for a server that has gone, or `is_dying`. False: the mount ends.
     pub(super) fn restart(&mut self, is_dying: bool) -> bool {
         let (watch, times) = (&self.watch, &mut self.crashes.times);
@@ -66,8 +80,9 @@ impl Keeper {
             self.server.process.id()
         ));
         let descriptors = Vec::from_iter(watch.keepsakes.iter().chain(&self.kept).map(AsFd::as_fd));
-        match self.program.restart(&descriptors) {
+        match self.program.restart(&self.place, &descriptors) {
             Ok(successor) => {
+                self.watch.restart_ends = Some(Instant::now() + RESTART_MAX);
                 self.crashes.unreaped.push(std::mem::replace(&mut self.server, successor).process)
             }
             Err(error) => {

@@ -16,6 +16,7 @@ use std::{
         fd::{AsFd, OwnedFd},
         unix::{net::UnixStream, process::ExitStatusExt},
     },
+    path::PathBuf,
     process::{ExitCode, ExitStatus},
     thread::{
         JoinHandle, {self},
@@ -73,6 +74,8 @@ struct Keeper {
     attempts: u64,
     /// What the first server has left for its successors.
     kept: Vec<OwnedFd>,
+    /// Where the mount was made.
+    place: PathBuf,
     crashes: crashes::Crashes,
     watch: Watch,
 }
@@ -99,6 +102,8 @@ struct Watch {
     unmounting: Option<JoinHandle<()>>,
     /// The descriptors of the server's last `Keep`.
     keepsakes: Vec<OwnedFd>,
+    /// When the successor of a killed server must have sent its first one.
+    restart_ends: Option<Instant>,
 }
 
 enum Event {
@@ -135,11 +140,21 @@ pub fn keep(is_premounted: bool) -> Result<ExitCode, Failure> {
         urgency: Urgency::None,
         unmounting: None,
         keepsakes: Vec::new(),
+        restart_ends: None,
     };
     let crashes = crashes::Crashes::default();
     Ok(exit_as(
-        Keeper { program, server, release: String::new(), attempts: 0, kept: Vec::new(), crashes, watch }
-            .run()?,
+        Keeper {
+            program,
+            server,
+            release: String::new(),
+            attempts: 0,
+            kept: Vec::new(),
+            place: PathBuf::new(),
+            crashes,
+            watch,
+        }
+        .run()?,
     ))
 }
 
@@ -166,7 +181,8 @@ impl Keeper {
         loop {
             listener = listener.filter(|_| !matches!(self.watch.phase, Phase::Unmounted));
             match self.watch.wait(&self.server, listener.as_ref(), Some(Instant::now() + LOOK_EVERY)) {
-                Event::Said(Report::Mounted { device, release, .. }, kept) => {
+                Event::Said(Report::Mounted { place, device, release }, kept) => {
+                    self.place = place.into();
                     (self.watch.phase, self.release, self.kept) = (Phase::Mounted, release, kept);
                     let warning = |error: &_| warn(&format!("dfuse: this mount cannot be upgraded: {error}"));
                     listener = listen(&device).inspect_err(warning).ok();
@@ -183,7 +199,10 @@ impl Keeper {
                 }
                 Event::Gone if self.restart(false) => {}
                 Event::Gone => break,
-                Event::Late if !self.server.is_dying() => drop(self.crashes.reap()),
+                Event::Late if !self.server.is_dying() => {
+                    self.crashes.reap();
+                    self.end_late_restart();
+                }
                 Event::Late if self.restart(true) => {}
                 Event::Late => {
                     self.abort();
@@ -254,7 +273,9 @@ impl Watch {
                         self.urgency = self.urgency.max(Urgency::Unmount)
                     }
                     Ok(Heard::Message(Report::Unmounted, _)) => self.phase = Phase::Unmounted,
-                    Ok(Heard::Message(Report::Keep, descriptors)) => self.keepsakes = descriptors,
+                    Ok(Heard::Message(Report::Keep, descriptors)) => {
+                        (self.keepsakes, self.restart_ends) = (descriptors, None)
+                    }
                     Ok(Heard::Message(report, descriptors)) => return Event::Said(report, descriptors),
                     Ok(Heard::End) => return Event::Gone,
                     Ok(Heard::Unknown) | Err(_) => {}

@@ -86,25 +86,33 @@ impl Program {
 
     /// Starts a server with the keeper's command line. Its standard input is the link.
     pub fn start(&self, first: &Order, descriptors: &[BorrowedFd<'_>]) -> io::Result<Server> {
-        self.run(&self.path, first, descriptors)
+        self.run(Command::new(&self.path), first, descriptors)
     }
 
     /// The same for the successor of a killed server. The first descriptor is its program.
-    pub fn restart(&self, descriptors: &[BorrowedFd<'_>]) -> io::Result<Server> {
-        self.run(
-            Path::new(&format!("/proc/self/fd/{}", descriptors[0].as_raw_fd())),
-            &Order::Restart,
-            descriptors,
-        )
+    pub fn restart(&self, place: &Path, descriptors: &[BorrowedFd<'_>]) -> io::Result<Server> {
+        let mut command = Command::new(format!("/proc/self/fd/{}", descriptors[0].as_raw_fd()));
+        // Nobody serves the mount while it starts, so it would wait for itself there.
+        for name in ["HOME", "LD_LIBRARY_PATH", "LD_PRELOAD"].into_iter().chain(PATHS) {
+            let own = self.environment.iter().find(|(own, _)| *own == name).map(|(_, value)| value.clone());
+            let Some(value) = own.or_else(|| env::var_os(name)) else { continue };
+            let (inside, outside): (Vec<_>, Vec<_>) =
+                env::split_paths(&value).partition(|path| path.starts_with(place));
+            if !inside.is_empty() {
+                command.env(name, env::join_paths(outside).unwrap_or_default());
+            }
+        }
+        self.run(command, &Order::Restart, descriptors)
     }
 
-    fn run(&self, path: &Path, first: &Order, descriptors: &[BorrowedFd<'_>]) -> io::Result<Server> {
+    fn run(&self, mut command: Command, first: &Order, descriptors: &[BorrowedFd<'_>]) -> io::Result<Server> {
         let (link, other) = Link::pair()?;
         link.send(first, descriptors)?;
-        let mut command = Command::new(path);
+        let is_unset = |(name, _): &&(&str, OsString)| command.get_envs().all(|(set, _)| set != *name);
+        let environment = Vec::from_iter(self.environment.iter().filter(is_unset).cloned());
         // A program of a release without keepers refuses this flag, and so mounts nothing.
         command.arg0("dfuse-server").arg("--serve").args(env::args_os().skip(1));
-        let process = command.envs(self.environment.clone()).stdin(Stdio::from(other)).spawn()?;
+        let process = command.envs(environment).stdin(Stdio::from(other)).spawn()?;
         Ok(Server { process, link, told: Cell::default() })
     }
 }

@@ -46,6 +46,8 @@ pub struct NodeRecord {
     /// Of a stand-in: the file that it shows.
     shown: Option<Box<ObjectId>>,
     place: Option<(u64, Box<[u8]>)>,
+    /// The document of its entry, if the kernel has found it by a handle, and does not know its folder.
+    document: Option<Box<ObjectId>>,
     lookups: u64,
     /// Permissions, user, group and flags.
     access: [u32; 4],
@@ -145,7 +147,16 @@ impl Rested {
 impl Nodes {
     pub(super) fn record_of(&self, entry: &Entry) -> NodeRecord {
         let Access { permissions, uid, gid, file_flags } = entry.access.get();
+        let is_unknown = |(parent, _): &Place| {
+            !self.entries.borrow().contains_key(parent) && !self.rested.borrow().has(*parent)
+        };
         NodeRecord {
+            document: entry
+                .place
+                .borrow()
+                .as_ref()
+                .is_some_and(is_unknown)
+                .then(|| Box::new(entry.node().document())),
             generation: entry.generation,
             kind: entry.kind.mode_bits(),
             object: entry.object,
@@ -235,6 +246,7 @@ impl Nodes {
         let parent = parent.filter(|parent| Rc::ptr_eq(&parent.view, &view)).map(|parent| parent.node());
         let seen = Whereabouts {
             name: parent.as_ref().zip(place.as_ref().map(|(_, name)| &name[..])),
+            entry: record.document.map(|document| *document).zip(place.as_ref().map(|(_, name)| &name[..])),
             is_linked: record.had_links && kind != Kind::Directory,
         };
         let node = view
