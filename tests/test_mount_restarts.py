@@ -276,6 +276,8 @@ def appends(root, other, rounds):
                 time.sleep(0.01)
                 log.write(line)
                 count.append(line)
+            # Before Linux 6.9 a kill can swallow the close, and nobody hears of that.
+            fcntl.flock(guard, fcntl.LOCK_UN)
 
     acknowledged = []
     done, ends = os.pipe()
@@ -323,23 +325,34 @@ def fio(root, other, rounds):
     loads.fio(root, other, rounds)
 
 
-def reader(root, other, rounds):
+def reader(root, other, rounds, forgiven=()):
     (other / "set").mkdir()
     for number in range(200):
         (other / f"set/{number}").write_bytes(bytes([number]) * 10_000)
     for _ in rounds:
         for number in range(200):
-            with open(root / f"set/{number}", "rb") as file:
+            with suppress(*forgiven), open(root / f"set/{number}", "rb") as file:
                 assert file.read() == bytes([number]) * 10_000
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-@pytest.mark.skipif(not HAS_RESEND, reason="before Linux 6.9 the calls under way fail")
+def forgiving_reader(root, other, rounds):
+    reader(root, other, rounds, [ConnectionAbortedError])
+
+
+@kernels
 @pytest.mark.parametrize("kills", [3, pytest.param(int(os.environ.get("DAOS_KILLS", "40")), marks=pytest.mark.slow)])
-def test_programs_work_through_kills(home, kills):
-    root, other = home.mount(), home.mount()
-    chance = random.Random(kills)
-    with loads.under([fio, appends, sqlite, reader, loads.mapping, loads.locks], root, other):
+def test_programs_work_through_kills(home, kills, old_kernel):
+    root, other = home.mount(old_kernel=old_kernel), home.mount()
+    chance, resends = random.Random(kills), HAS_RESEND and not old_kernel
+    others = [fio, reader, loads.mapping, loads.locks] if resends else [forgiving_reader]
+
+    def pid():
+        with suppress(*([] if resends else [ConnectionAbortedError])):
+            return state(root)["pid"]
+        return None
+
+    with loads.under([appends, sqlite, *others], root, other):
         for _ in range(kills):
             time.sleep(chance.uniform(0.1, 0.8))
             if chance.random() < 0.25:
@@ -350,7 +363,7 @@ def test_programs_work_through_kills(home, kills):
                     Path(f"/proc/{home.processes[root].pid}/task/{home.processes[root].pid}/children").read_text().split()[-1]
                 )
                 os.kill(int(newest), signal.SIGKILL)
-                wait_until("it answers", lambda killed=int(newest): state(root)["pid"] != killed)
+                wait_until("it answers", lambda killed=int(newest): pid() not in (None, killed))
             else:
                 home.kill_server(root)
     assert home.unmount(root) == 0
