@@ -41,22 +41,39 @@ pub(super) struct Cache<E: Env> {
     pub(super) resting: RefCell<BTreeMap<ObjectId, Box<Resting<E>>>>,
     /// The stamp of the last change of any node that was dropped.
     pub(super) dropped_at: Rc<Cell<u64>>,
+    /// Until then the table of links is not leased.
+    linking_until: Cell<Time>,
 }
 
 impl<E: Env> Cache<E> {
     pub(super) fn new(env: &E, shared: &Rc<Shared<Container<E>>>, leases: &Rc<Leases<E>>) -> Self {
-        let (nodes, resting, dropped_at) = Default::default();
-        Self { env: env.clone(), shared: shared.clone(), leases: leases.clone(), nodes, resting, dropped_at }
+        let (nodes, resting, dropped_at, linking_until) = Default::default();
+        Self {
+            env: env.clone(),
+            shared: shared.clone(),
+            leases: leases.clone(),
+            nodes,
+            resting,
+            dropped_at,
+            linking_until,
+        }
     }
 
     fn now(&self) -> Time {
         self.env.clock().now()
     }
 
+    /// The mount makes a hard link. Leases pay only for readers of such files: each shard takes a session.
+    pub(super) fn note_linking(&self) {
+        self.linking_until.set(self.now() + Duration::from_secs(1));
+    }
+
     /// The lease of a whole document of a folder, or of a shard of the table of links.
     pub(super) async fn lease_of(&self, place: &Place<Container<E>>, mode: Mode) -> Option<Rc<Lease>> {
-        let is_leased =
-            |object| object == self.shared.links.id() || layout::is_folder(object) && has_one_shard(object);
+        let is_leased = |object| match object == self.shared.links.id() {
+            true => self.now() >= self.linking_until.get(),
+            false => layout::is_folder(object) && has_one_shard(object),
+        };
         self.leases.acquire(place.address().ok().filter(|at| is_leased(at.object))?, None, mode).await
     }
 

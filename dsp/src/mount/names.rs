@@ -137,6 +137,7 @@ impl<E: Env> Mount<E> {
             });
             node.set_name(parent, name);
         }
+        inner.cache.note_linking();
         match self.lookup(parent, name).await? {
             (Some((found, seen)), until) if found.object() == node.object() => Ok((seen, until)),
             // Another client has changed the name since.
