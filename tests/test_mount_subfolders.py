@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 
 import pytest
 from cluster import wait_until
@@ -74,6 +75,8 @@ def test_a_removal_is_undone_with_and_without_a_key(home, user):
     home.output(root, "echo kept >work/file; sleep 0.3; rm -r work; sleep 0.3", user)
     removed = home.output(root, "daos -j filesystem removed .", user)
     assert "work" in json.dumps(json.loads(removed)["response"])
+    (source,) = re.findall(r"\S*/\.snapshots/\S*", home.output(root, "daos filesystem removed .", user))
+    assert home.output(root, f"cat {source}/file", user) == "kept"
     home.output(root, "daos filesystem restore work && daos filesystem versions work/file", user)
     assert (root / "work/file").read_text() == "kept\n" and (whole / "work/file").read_text() == "decoy\n"
     home.output(root, "echo second >work/file; sleep 0.3; daos filesystem restore work/file --to work/old", user)

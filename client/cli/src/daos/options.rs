@@ -172,7 +172,12 @@ fn place_on_mount(text: &str, whole: &Path) -> Result<Remote, Failure> {
         && let Ok((state, mounter)) = mount_state(root)
     {
         if !state["epoch"].is_null() {
-            return Err(Failure::new(30, format!("{text}: what is mounted there is of the past")));
+            return Err(Failure::new(
+                30,
+                format!(
+                    "{text}: what is mounted there is of the past; use daos://POOL/CONTAINER/PATH, with --at for that time"
+                ),
+            ));
         }
         if let (Some(container), Ok(inside)) = (state["container"].as_str(), whole.strip_prefix(root)) {
             let place = format!("daos://{container}/{}", inside.display()).parse()?;

@@ -179,9 +179,10 @@ impl Dfuse {
             _ => return Err(wrong(USAGE)),
         };
         let parts = what.map(|(pool, rest)| (pool, rest.split_once('/').unwrap_or((rest, ""))));
-        let (pool, (container, path)) = parts
-            .filter(|(pool, (container, _))| !pool.is_empty() && !container.is_empty())
-            .ok_or_else(|| wrong(format!("{:?} names no container: write POOL/CONTAINER", self.places[0])))?;
+        let (pool, (container, path)) =
+            parts.filter(|(pool, (container, _))| !pool.is_empty() && !container.is_empty()).ok_or_else(
+                || wrong(format!("{:?} names no container: write POOL/CONTAINER[/PATH]", self.places[0])),
+            )?;
         let names = || path.split('/').filter(|name| !matches!(*name, "" | "."));
         if names().any(|name| name == "..") {
             return Err(wrong(format!(

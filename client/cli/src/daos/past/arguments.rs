@@ -73,7 +73,7 @@ pub struct Restore {
     /// Undo this burst of removals, not the newest: an epoch from daos filesystem removed.
     #[arg(long, value_name = "EPOCH", conflicts_with = "Moment")]
     pub burst: Option<u64>,
-    /// Put it at this path of the same container instead. If a folder is there, a file goes into it, and so does what a folder holds.
+    /// Put it at this path of the same container or mount instead. If a folder is there, a file goes into it, and so does what a folder holds.
     #[arg(long, value_name = "PATH")]
     pub to: Option<String>,
     /// List what would be made and replaced, and change nothing.

@@ -40,17 +40,19 @@ where
         let Loss { folder, names, count, bytes, before, source } = loss;
         let (time, change) = (utc(time / 1000), if is_replaced { "replaced" } else { "removed" });
         let paths = Vec::from_iter(names.iter().map(|name| [folder, b"/", name].concat()));
-        let source = source.map(|source| {
-            let only = if let [name] = &names[..] { [b"/", *name].concat() } else { Vec::new() };
-            [format!("/.snapshots/@{before}").as_bytes(), &source, &only].concat()
-        });
+        let only = if let [name] = &names[..] { [b"/", *name].concat() } else { Vec::new() };
+        let moment = format!("/.snapshots/@{before}");
+        // The mount of a subfolder has the moments of that folder.
+        let from = source.as_ref().and_then(|source| crate::daos::files::below(&place.shown, source));
+        let from = from.map(|source| [place.shown.as_bytes(), moment.as_bytes(), source, &only].concat());
+        let source = source.map(|source| [moment.as_bytes(), &source, &only].concat());
         let mut shown =
             Vec::from_iter(paths.iter().take(NAMES_SHOWN).map(|path| escape_bytes(&place.local(path))))
                 .join(", ");
         if paths.len() > NAMES_SHOWN {
             shown += &format!(" and {} more", paths.len() - NAMES_SHOWN);
         }
-        let from = source.as_ref().map_or("-".to_owned(), |source| escape_bytes(&place.local(source)));
+        let from = from.map_or("-".to_owned(), |from| escape_bytes(&place.local(&from)));
         rows.push(vec![
             time.clone(),
             burst.to_string(),
