@@ -26,6 +26,14 @@ from mounts import Home, state
 
 # The floor takes these for files, and all other names for folders.
 NAMES = [f"a{first}{second}" for first in "abcdefghijklmnopqrst" for second in "abcdefghijklmnopqrstuvwxy"]
+HELD_BY_ONE = 4000
+HOLDER = """import os
+for path in input().split():
+    os.open(path, os.O_PATH)
+    os.read(file := os.open(path, os.O_RDONLY), 20_000)
+    os.close(file)
+print(flush=True)
+input()"""
 Figures = dict[str, object]
 
 
@@ -83,10 +91,23 @@ class Bench:
             }
         return figures
 
+    def hold(self, root: Path, paths: list[str]) -> None:
+        """Reads files, and keeps the kernel from forgetting them."""
+        command = ["prlimit", f"--nofile={HELD_BY_ONE + 10}", sys.executable, "-S", "-c", HOLDER]
+        holder = self.stack.enter_context(
+            subprocess.Popen(command, cwd=root, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        )
+        assert holder.stdin and holder.stdout
+        print(*paths, file=holder.stdin, flush=True)
+        assert holder.stdout.readline(), "a file cannot be read"
+        self.stack.callback(holder.kill)
+
     def known_files(self, lists: list[Path], runs: int) -> Figures:
         root = self.home.mount()
         for listed in lists:
-            self.epoch(root, listed)
+            paths = listed.read_text().splitlines()
+            for first in range(0, len(paths), HELD_BY_ONE):
+                self.hold(root, paths[first : first + HELD_BY_ONE])
         server, known = Path(f"/proc/{state(root)['pid']}"), state(root)["known_entries"]
         memory = sum(map(int, re.findall(r"(?:RssAnon|VmSwap):\s+(\d+)", (server / "status").read_text()))) * 1024
         memory += sum(file.stat().st_blocks * 512 for file in (server / "fd").iterdir() if "memfd:dfuse" in os.readlink(file))
@@ -107,6 +128,7 @@ def main() -> None:
     )
     parser.add_argument("--pause", type=float, default=60, help="seconds before the last epoch of the live mount; default: 60")
     parser.add_argument("--runs", type=int, default=5, help="each figure is their median, least and most; default: 5")
+    parser.add_argument("--no-times", action="store_true", help="only memory and kills")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if not options.inside:
@@ -120,7 +142,7 @@ def main() -> None:
         engine.run("dmg", "pool", "create", "--size", "90%", "tank")
         bench = Bench(engine, stack, folder)
         listed = bench.fill("set", options.files, 10_000)
-        figures = bench.times(listed, options.runs, options.pause)
+        figures = {} if options.no_times else bench.times(listed, options.runs, options.pause)
         figures |= bench.known_files([bench.fill("small", options.known, 100), listed], options.runs)
         print(json.dumps(figures, indent=2, ensure_ascii=False))
 

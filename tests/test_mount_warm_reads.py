@@ -3,6 +3,7 @@
 import json
 import os
 import time
+from collections import Counter
 from contextlib import ExitStack
 
 import pytest
@@ -37,7 +38,7 @@ def cost(engine, work):
 
 def calls(root):
     stats = json.loads(os.getxattr(root, "user.daos.mount.stats"))
-    return sum(call["count"] for call in stats["calls"].values())
+    return Counter({name: call["count"] for name, call in stats["calls"].items()})
 
 
 @pytest.fixture
@@ -63,6 +64,16 @@ def epoch(root):
             assert file.read() == content(name)
 
 
+def warm_epoch(engine, root):
+    """Only pages that the kernel has reclaimed may take requests. Returns its other calls of the mount."""
+    before = calls(root)
+    sent = sum(cost(engine, lambda: epoch(root)).values())
+    made = calls(root) - before
+    reads = made.pop("read", 0)
+    assert sent <= 2 * reads and reads <= FILES / 10
+    return made
+
+
 def pause(root):
     wait_until("all leases have ended", lambda: state(root)["leases"] == 0)
 
@@ -71,8 +82,7 @@ def test_a_snapshot_is_read_once(home):
     home.engine.run("daos", "container", "create-snap", "tank", home.label, "--snap", "v1")
     root = home.mount("--snapshot=v1")
     assert sum(cost(home.engine, lambda: epoch(root)).values()) <= 2.05 * FOLDERS * FILES
-    before = calls(root)
-    assert cost(home.engine, lambda: epoch(root)) == {} and calls(root) == before
+    assert not warm_epoch(home.engine, root)
 
 
 def test_a_snapshot_goes_on_after_an_eviction(home):
@@ -109,7 +119,7 @@ def test_after_a_pause_only_what_has_changed_is_fetched(home):
     root = home.mount()
     epoch(root)
     pause(root)
-    assert cost(home.engine, lambda: epoch(root)) == {}
+    warm_epoch(home.engine, root)
     pause(root)
     other = home.mount()
     (other / "set/0/7").write_bytes(b"changed")
@@ -127,7 +137,7 @@ def test_files_that_rest_stay_right(home):
     for _ in range(2):
         assert len(home.output(root, "ls -l many").splitlines()) == 20_001
     assert state(root)["known_entries"] > 21_000
-    assert cost(home.engine, lambda: epoch(root)) == {}
+    warm_epoch(home.engine, root)
     home.output(root, "ls -l many")
     home.engine.run("dfuse", "--upgrade", root)
     home.output(root, "mv set/0/0 set/0/moved; rm set/0/1; echo more >>set/0/2")
