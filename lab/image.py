@@ -9,6 +9,7 @@ GUEST = Path(__file__).resolve().parent / "guest"
 PACKAGES = """
 acl attr autofs cryptsetup dmsetup e2fsprogs fuse3 git ibverbs-providers initramfs-tools iproute2 kmod libfabric1 libisal2
 libpmem1 linux-image-amd64 ndctl nfs-kernel-server procps python3 python3-pytest qemu-guest-agent systemd-sysv dbus udev uuid-dev
+strace
 """
 USER = "alice"
 DISK_BYTES = 16 << 30

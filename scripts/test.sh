@@ -23,7 +23,7 @@ if [ "$extent" != quick ] && [ "$(id -u)" != 0 ]; then
     exit 1
 fi
 
-scripts/install.sh fuse3 git iproute2 openssl procps rclone
+scripts/install.sh fuse3 git iproute2 openssl procps rclone strace
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 # These add accounts, which would take its own /etc/passwd away from a test that runs.
 if [ "$extent" = full ]; then scripts/install.sh munge slurm-client slurmctld slurmd; fi

@@ -129,6 +129,44 @@ def test_a_mapping_stores_only_its_own_bytes_after_a_kill(home):
     assert (other / "file").read_bytes()[:16] == b"mine......OTHER."
 
 
+@kernels
+@pytest.mark.parametrize("how", ["kill", "upgrade"])
+def test_an_unstored_page_keeps_what_another_mount_has_written(home, old_kernel, how):
+    root, other = home.mount(old_kernel=old_kernel), home.mount()
+    (other / "file").write_bytes(b"." * 8192)
+    os.truncate(other / "file", 1 << 20)
+    # A process that begins later would close its copy of the file, and so store the pages.
+    script = 'read _; dfuse --upgrade "$0"'
+    upgrade = subprocess.Popen(["sh", "-c", script, root], stdin=subprocess.PIPE, env=home.engine.environment)
+    with open(root / "file", "r+b") as file, mmap.mmap(file.fileno(), 0) as memory, open(other / "file", "r+b") as theirs:
+        for start in (0, 500_000):
+            memory[start : start + 4] = b"mine"
+            os.pwrite(theirs.fileno(), b"other", start + 4)
+        home.kill_server(root) if how == "kill" else upgrade.communicate(b"\n")
+        memory.flush()
+    upgrade.kill()
+    upgrade.wait()
+    content = (other / "file").read_bytes()
+    assert (content[:10], content[500_000:500_010]) == (b"mineother.", b"mineother\0")
+
+
+@kernels
+def test_a_close_that_the_killed_server_has_read_ends_its_lock(home, old_kernel):
+    """The server dies as it begins to strike the description from its ledger."""
+    root, other = home.mount(old_kernel=old_kernel), home.mount()
+    holder = subprocess.Popen(["flock", root / "file", "head", "-1"], stdin=subprocess.PIPE)
+    wait_until("it has the lock", lambda: state(root)["locks"] == 1 and loads.is_refused(fcntl.flock, other / "file"))
+    server = home.server(root)
+    with open(root / "file", "rb"):
+        killer = ["strace", "--trace=pwrite64", "--inject=pwrite64:error=EIO:signal=KILL", f"--attach={server}"]
+        with subprocess.Popen(killer, stderr=subprocess.PIPE) as tracer:
+            assert b"attached" in tracer.stderr.readline()
+            holder.communicate()
+            assert b"killed by SIGKILL" in tracer.stderr.read()
+        wait_until("the lock has ended", lambda: not loads.is_refused(fcntl.flock, other / "file"))
+    assert state(root)["restarts"] == 1
+
+
 def test_a_file_that_was_opened_by_its_handle_comes_back(home):
     root, other = home.mount(), home.mount()
     home.output(other, "mkdir -p a/b; echo text >a/b/file")
@@ -276,8 +314,6 @@ def appends(root, other, rounds):
                 time.sleep(0.01)
                 log.write(line)
                 count.append(line)
-            # Before Linux 6.9 a kill can swallow the close, and nobody hears of that.
-            fcntl.flock(guard, fcntl.LOCK_UN)
 
     acknowledged = []
     done, ends = os.pipe()

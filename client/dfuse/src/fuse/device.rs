@@ -12,7 +12,10 @@ use daos::Bytes;
 use rustix::io::Errno;
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::abi::{InHeader, NOTIFY_RESEND, OutHeader};
+use super::{
+    Heads,
+    abi::{InHeader, NOTIFY_RESEND, OutHeader},
+};
 
 /// Most bytes of one read or write of a file.
 pub(super) const TRANSFER_BYTES_MAX: u32 = 1 << 20;
@@ -84,6 +87,8 @@ impl Drop for Filled {
 pub struct Device {
     descriptor: OwnedFd,
     spare: Arc<Spare>,
+    /// Only if the kernel cannot send requests again.
+    pub heads: Option<Heads>,
 }
 
 /// The result of a read of the device.
@@ -98,7 +103,7 @@ impl Device {
     /// Takes a mounted descriptor. Reads do not block from now on.
     pub fn new(descriptor: OwnedFd) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&descriptor, true)?;
-        Ok(Self { descriptor, spare: Arc::default() })
+        Ok(Self { descriptor, spare: Arc::default(), heads: None })
     }
 
     /// Frees the buffers that no request has used since the last call.
@@ -109,7 +114,11 @@ impl Device {
     /// Reads the next request, if there is one.
     pub fn receive(&self) -> io::Result<Received> {
         let mut buffer = self.spare.take();
-        let read = match rustix::io::read(&self.descriptor, &mut buffer[..]) {
+        let read = match &self.heads {
+            Some(heads) => heads.read(self.as_fd(), &mut buffer),
+            None => rustix::io::read(&self.descriptor, &mut buffer[..]),
+        };
+        let read = match read {
             Ok(len) if len > COPIED_BYTES_MAX => {
                 Ok(Bytes::from_owner(Filled { buffer, len, home: self.spare.clone() }))
             }

@@ -7,10 +7,12 @@ pub mod abi;
 mod control;
 mod device;
 mod handshake;
+mod heads;
 mod invalidation;
 pub mod mounting;
 
 pub use control::Control;
 pub use device::{Arguments, Device, Malformed, Received, Request};
 pub use handshake::{Features, handshake};
+pub use heads::Heads;
 pub use invalidation::{Invalidator, exit_between_invalidations};

@@ -5,7 +5,7 @@
 //! | open new handles | the old ones, and their heir | the old handle |
 //! | hold the open files, and bequeath the locks | the same | both |
 //! | close the old handles | the new ones, and the former | the new handle |
-//! | check the locks, and reopen the files | the new ones | the new handle |
+//! | check the locks, reopen the files, and take in the closed ones | the new ones | the new handle |
 //!
 //! # Invariants
 //!
@@ -28,12 +28,14 @@ use rustix::fs::OFlags;
 use crate::{
     calls::kernel::Kernel,
     errors::EIO,
-    fuse::{Device, Features, Invalidator, abi::feature},
+    fuse::{Device, Features, Invalidator},
     process::{arguments::Mount, orders::Orders},
     state::{
         files::OpenFile,
         ledger::{FileRecord, Ledger, Record, Slot, ViewName, Will},
-        nodes::Access,
+        locks::LockRecord,
+        nodes::{Access, NodeRecord},
+        originals::{ExtentRecord, Originals},
         requests,
         session::{Session, View},
         tree::Tree,
@@ -44,31 +46,49 @@ use crate::{
 const BELIEVED: Duration = Duration::from_millis(200);
 /// How often the leader is asked whether the old handle is closed.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// After so many nodes the client runs, so that the engines hear of its handle.
+const NODES_AT_ONCE: usize = 4096;
 
 /// The files that have locks.
 type Locked = BTreeMap<ObjectId, LockSet>;
+
+type NodeRecords = Vec<(Slot, u64, ViewName, NodeRecord)>;
+
+/// The records of a ledger.
+#[derive(Default)]
+struct Sorted {
+    /// Those of folders and open files.
+    nodes: NodeRecords,
+    /// They come last: millions take longer than the engines keep the old handle.
+    closed_files: NodeRecords,
+    descriptions: Vec<(Slot, FileRecord)>,
+    locks: Vec<(Slot, LockRecord)>,
+    originals: Vec<(Slot, ExtentRecord)>,
+}
 
 /// Returns when the mount is served again whenever the client runs.
 pub fn restart(
     client: &Client,
     mount: &Mount,
     orders: &Rc<Orders>,
-    [device, ledger, will]: [OwnedFd; 3],
+    [device, will]: [OwnedFd; 2],
+    ledger: [OwnedFd; 3],
 ) -> Result<Rc<Kernel>, Failure> {
-    let (begun, device, will) = (client.env().clock().now(), Device::new(device)?, Will::read(will)?);
-    let (ledger, mut records) = Ledger::open(ledger, orders, &device)?;
+    let (begun, mut device, will) = (client.env().clock().now(), Device::new(device)?, Will::read(will)?);
     let features = Features(will.features);
-    if features.has(feature::HAS_RESEND) {
-        // It fails if the mount has ended, which the first read then finds.
-        let _ = device.resend();
-    } else {
-        let failed =
-            HashSet::<u64>::from_iter(records.iter().flat_map(|(_, record)| requests::fail(&device, record)));
+    let (ledger, mut records) = Ledger::open(ledger, orders, &mut device, features)?;
+    if let Some(heads) = &device.heads {
+        // Descriptions whose `OPEN` fails, and those whose `RELEASE` was read.
+        let failed = records.iter().flat_map(|(_, record)| requests::fail(&device, record));
+        let closed = HashSet::<u64>::from_iter(failed.chain(heads.released()));
         let is_void = |(_, record): &mut (Slot, Record)| match record {
-            Record::File(file) => failed.contains(&file.handle),
+            Record::File(file) => closed.contains(&file.handle),
             record => matches!(record, Record::Reached(_) | Record::Request(_)),
         };
         records.extract_if(.., is_void).for_each(|(slot, _)| ledger.free(slot));
+    } else {
+        // It fails if the mount has ended, which the first read then finds.
+        let _ = device.resend();
     }
     let invalidator = Invalidator::start(&device)?;
     let tree = client.block_on(async {
@@ -81,11 +101,21 @@ pub fn restart(
         let mut tree = Tree::new(client.clone(), session, settings, features, (invalidator, ledger));
         (tree.handovers, tree.restarts) = (will.handovers, will.restarts + 1);
         tree.nodes.follow_killed(will.passing);
-        take_over(&tree, will, records, begun).await?;
+        let Sorted { nodes, closed_files, descriptions, locks, originals } = Sorted::of(records);
+        let mut views = HashMap::new();
+        revive_nodes(&tree, nodes, &mut views).await?;
+        take_over(&tree, will, revive_files(&tree, descriptions, locks), begun).await?;
+        revive_nodes(&tree, closed_files, &mut views).await?;
+        tree.originals = Rc::new(Originals::open(tree.ledger.clone(), originals));
+        for node in tree.originals.nodes() {
+            if !tree.nodes.any(node).is_some_and(|entry| entry.pages.may_be_mapped()) {
+                tree.originals.end(node);
+            }
+        }
         Ok::<_, Failure>(tree)
     })?;
     let kernel = Kernel::serve(device, Rc::new(tree))?;
-    // Their originals have gone, so a mapping that changed one would store all of it.
+    // The killed server may have owed them a drop, after a direct write.
     let mapped = kernel
         .tree
         .files
@@ -102,14 +132,34 @@ pub fn restart(
     Ok(kernel)
 }
 
+impl Sorted {
+    fn of(records: Vec<(Slot, Record)>) -> Self {
+        let mut sorted = Self::default();
+        for (slot, record) in records {
+            match record {
+                Record::Node(number, view, node) => sorted.closed_files.push((slot, number, view, node)),
+                Record::File(file) => sorted.descriptions.push((slot, file)),
+                Record::Lock(lock) => sorted.locks.push((slot, lock)),
+                Record::Originals(extent) => sorted.originals.push((slot, extent)),
+                Record::Whole | Record::Reached(_) | Record::Request(_) => {}
+            }
+        }
+        let open = BTreeSet::from_iter(sorted.descriptions.iter().map(|(_, file)| file.node));
+        sorted.nodes = sorted
+            .closed_files
+            .extract_if(.., |(_, number, _, node)| node.is_folder() || open.contains(number))
+            .collect();
+        sorted
+    }
+}
+
 async fn take_over(
     tree: &Tree,
     will: Will,
-    records: Vec<(Slot, Record)>,
+    (files, locked): (Vec<Rc<OpenFile>>, Locked),
     begun: Time,
 ) -> Result<(), Failure> {
     let (session, ledger) = (tree.session(), &tree.ledger);
-    let (files, locked) = revive(tree, records).await?;
     let holds = join_all(files.iter().map(|file| file.fs().hold(&file.node))).await;
     let old = tree.client.container_from_bytes(&will.handles)?;
     // It must not be opened again under another name.
@@ -137,22 +187,31 @@ async fn take_over(
     Ok(())
 }
 
-/// Fills the tables of the mount. Returns its descriptions, which the library has yet to open, and its locks.
-async fn revive(tree: &Tree, records: Vec<(Slot, Record)>) -> Result<(Vec<Rc<OpenFile>>, Locked), Failure> {
-    let (mut views, mut descriptions, mut locks) = (HashMap::new(), Vec::new(), Vec::new());
-    for (slot, record) in records {
-        match record {
-            Record::Node(number, name, record) => {
-                if let Entry::Vacant(place) = views.entry(name) {
-                    place.insert(view_named(&tree.session(), name).await?);
-                }
-                tree.nodes.revive(number, &views[&name], record, Some(slot));
-            }
-            Record::File(file) => descriptions.push((slot, file)),
-            Record::Lock(lock) => locks.push((slot, lock)),
-            Record::Whole | Record::Reached(_) | Record::Request(_) => {}
+async fn revive_nodes(
+    tree: &Tree,
+    records: NodeRecords,
+    views: &mut HashMap<ViewName, Rc<View>>,
+) -> Result<(), Failure> {
+    tree.nodes.reserve(records.len());
+    for (index, (slot, number, name, record)) in records.into_iter().enumerate() {
+        let view = match views.entry(name) {
+            Entry::Occupied(view) => view.into_mut(),
+            Entry::Vacant(place) => place.insert(view_named(&tree.session(), name).await?),
+        };
+        tree.nodes.revive(number, view, record, Some(slot));
+        if index % NODES_AT_ONCE == 0 {
+            tree.env.scheduler().yield_now().await;
         }
     }
+    Ok(())
+}
+
+/// Returns the descriptions, which the library has yet to open, and the locks.
+fn revive_files(
+    tree: &Tree,
+    descriptions: Vec<(Slot, FileRecord)>,
+    mut locks: Vec<(Slot, LockRecord)>,
+) -> (Vec<Rc<OpenFile>>, Locked) {
     let mut files = Vec::new();
     for (slot, FileRecord { handle, node, flags, caching, version }) in descriptions {
         let Some(entry) = tree.nodes.any(node) else {
@@ -182,7 +241,7 @@ async fn revive(tree: &Tree, records: Vec<(Slot, Record)>) -> Result<(Vec<Rc<Ope
     granted.sort_by_key(|(_, (_, lock))| lock.exclusive);
     let mut locked = Locked::new();
     granted.into_iter().for_each(|(file, (kind, lock))| locked.entry(file).or_default().lock(kind, lock));
-    Ok((files, locked))
+    (files, locked)
 }
 
 /// A view that is lost stands for one of an earlier life, and for a snapshot or moment that has gone.

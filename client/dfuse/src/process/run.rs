@@ -11,6 +11,7 @@ use std::{
     },
     process::ExitCode,
     rc::Rc,
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -63,6 +64,8 @@ const OLD_KERNEL: &str = "DFUSE_OLD_KERNEL";
 /// Mounts or takes a mount over, serves until the mount ends, and cleans up.
 pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     let orders = Rc::new(Orders::attach()?);
+    // `ulimit -f` also bounds files in memory. A write beyond it is to fail, and not to end the process.
+    signal_hook::flag::register(signal_hook::consts::SIGXFSZ, Arc::default())?;
     let (order, descriptors) = orders.wait();
     let begun = match order {
         Order::Prepare => succeed(arguments, mount, &orders, descriptors.into_iter().next()),
@@ -129,7 +132,7 @@ fn begin(
         }
         None => attach_alone(mount, &place),
     };
-    let (device, features, invalidator) = match attached {
+    let (mut device, features, invalidator) = match attached {
         Ok(attached) => attached,
         Err(failure) => {
             let _ = client.block_on(session.close());
@@ -137,7 +140,7 @@ fn begin(
         }
     };
     orders.pass_on(signals)?;
-    let ledger = Ledger::of_mount(mount, orders, &device)?;
+    let ledger = Ledger::of_mount(mount, orders, &mut device, features)?;
     let kernel = Kernel::serve(
         device,
         Rc::new(Tree::new(client, session, mount.clone(), features, (invalidator, ledger))),
@@ -171,12 +174,14 @@ fn succeed_killed(
     orders: &Rc<Orders>,
     descriptors: Vec<OwnedFd>,
 ) -> Result<Rc<Kernel>, Failure> {
-    let [_program, device, ledger, will, saved] = descriptors.try_into().map_err(|_| damaged())?;
+    let [_program, device, will, ledger, originals, heads, saved] =
+        descriptors.try_into().map_err(|_| damaged())?;
     restart::restart(
         &connect_again(arguments, mount, orders, Some(saved))?,
         mount,
         orders,
-        [device, ledger, will],
+        [device, will],
+        [ledger, originals, heads],
     )
 }
 

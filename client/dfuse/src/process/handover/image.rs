@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{
     nodes::NodeRecord,
+    originals::CopiesImage,
     session::{Past, View, Way},
 };
 
@@ -56,6 +57,7 @@ pub struct Later {
     pub way: Way,
     /// The nodes without an entry, each with its number and an index of [`Image::views`].
     pub resting: Vec<(u64, usize, NodeRecord)>,
+    pub originals: Vec<CopiesImage>,
 }
 
 #[derive(Serialize, Deserialize)]

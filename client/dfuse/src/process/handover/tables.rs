@@ -87,7 +87,11 @@ pub(super) fn image_of(tree: &Tree) -> (Vec<ViewImage>, Tables, Later) {
         next_listing: 0,
         owed_unlocks,
     };
-    (views.collect(), tables, Later { restarts: tree.restarts, way: top.way(), resting })
+    (
+        views.collect(),
+        tables,
+        Later { restarts: tree.restarts, way: top.way(), resting, originals: tree.originals.image() },
+    )
 }
 
 /// Fills the tables of a new tree.
@@ -104,6 +108,7 @@ pub(super) fn restore(tree: &mut Tree, mut import: Import, tables: Tables, later
     for (handle, file) in tables.files {
         tree.files.insert(handle, OpenFile::restore(&file, &import)?).record(&tree.ledger, handle);
     }
+    tree.originals.restore(later.originals);
     for (handle, listing) in tables.listings {
         tree.listings.insert(handle, Listing::restore(listing, &import)?);
     }

@@ -37,12 +37,13 @@ pub fn take(client: &Client, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Ke
     orders.report(&Report::Ready { release: RELEASE.to_owned(), versions: vec![VERSION_BEFORE, VERSION] })?;
     let (Order::Restore, descriptors) = orders.wait() else { return Err(damaged().into()) };
     let [device, image] = <[OwnedFd; 2]>::try_from(descriptors).map_err(|_| damaged())?;
-    let (device, mut image) = (Device::new(device)?, Image::read(image)?);
+    let (mut device, mut image) = (Device::new(device)?, Image::read(image)?);
     let parked = |ParkedImage { request, is_interrupted, had_no_locks }| {
         Ok(Parked { request: Request::new(Bytes::from(request))?, is_interrupted, had_no_locks })
     };
     let parked = image.parked.drain(..).map(parked).collect::<io::Result<Vec<_>>>()?;
-    let tree = restore(client, mount, (&device, Ledger::of_mount(mount, orders, &device)?), image)?;
+    let ledger = Ledger::of_mount(mount, orders, &mut device, Features(image.features))?;
+    let tree = restore(client, mount, (&device, ledger), image)?;
     // From here on nothing can fail, and nothing runs before the client does.
     let kernel = Kernel::serve(device, Rc::new(tree))?;
     orders.report(&Report::Restored)?;

@@ -1,6 +1,7 @@
 //! What the successor of a killed server can learn from neither the kernel nor the engines. The keeper holds it in files in memory.
 //!
 //! The *ledger* has a record for each node, open file and lock that the kernel knows of. The [`Will`] has the rest.
+//! Two more files go with it: the [originals](crate::state::originals) of mapped pages, and the [`Heads`] of requests.
 //!
 //! # Invariants
 //!
@@ -24,12 +25,13 @@ use rustix::fs::{MemfdFlags, Mode, OFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    fuse::Device,
+    fuse::{Device, Features, Heads, abi::feature},
     log::warn,
     process::{arguments::Mount, handover::image::damaged, keeper::link::Report, orders::Orders},
     state::{
         locks::LockRecord,
         nodes::NodeRecord,
+        originals::ExtentRecord,
         session::{Past, Way},
     },
 };
@@ -46,6 +48,7 @@ pub enum Record {
     Node(u64, ViewName, NodeRecord),
     File(FileRecord),
     Lock(LockRecord),
+    Originals(ExtentRecord),
     /// Before Linux 6.9: requests that are under way have about this number, or a record of their own.
     Reached(u64),
     Request(u64),
@@ -90,51 +93,77 @@ pub struct Will {
     pub passing: (u64, u32),
 }
 
-/// It may be off: then it keeps nothing.
-#[derive(Default)]
-pub struct Ledger(RefCell<Option<Book>>);
+pub struct Ledger {
+    /// `None`: it is off, and keeps no record.
+    book: RefCell<Option<Book>>,
+    pub originals: Rc<File>,
+}
 
 struct Book {
     slots: Slots,
+    heads: File,
     orders: Rc<Orders>,
     device: OwnedFd,
 }
 
 impl Ledger {
-    /// A mount with write-back has none: a restart would hide the loss of its buffers.
-    pub fn of_mount(mount: &Mount, orders: &Rc<Orders>, device: &Device) -> io::Result<Self> {
+    /// That of a mount with write-back is off: a restart would hide the loss of its buffers.
+    pub fn of_mount(
+        mount: &Mount,
+        orders: &Rc<Orders>,
+        device: &mut Device,
+        features: Features,
+    ) -> io::Result<Self> {
+        let file = |name| memfd_create(name, MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING).map(File::from);
+        let originals = file("dfuse-originals")?;
         if mount.writes_back && !mount.is_read_only {
-            return Ok(Self::default());
+            return Ok(Self::off(originals));
         }
-        let slots = Slots::open(memfd_create("dfuse-ledger", MemfdFlags::CLOEXEC)?.into())?.0;
-        let ledger = Self::of(slots, orders, device)?;
+        let slots = Slots::open(file("dfuse-ledger")?, |_, _| Ok(()))?;
+        let ledger = Self::of(slots, [originals, file("dfuse-heads")?], orders, device, features)?;
         ledger.put(Slot::default(), || Record::Whole);
         Ok(ledger)
     }
 
+    pub fn off(originals: File) -> Self {
+        Self { book: RefCell::default(), originals: originals.into() }
+    }
+
     /// Goes on with the ledger of a killed server. Returns its records too.
     pub fn open(
-        file: OwnedFd,
+        files: [OwnedFd; 3],
         orders: &Rc<Orders>,
-        device: &Device,
+        device: &mut Device,
+        features: Features,
     ) -> io::Result<(Self, Vec<(Slot, Record)>)> {
-        let (slots, records) = Slots::open(file.into())?;
-        let decode =
-            |(slot, bytes): (Slot, Vec<u8>)| Ok((slot, postcard::from_bytes(&bytes).map_err(|_| damaged())?));
-        let records = records.into_iter().map(decode).collect::<io::Result<Vec<_>>>()?;
+        let ([file, originals, heads], mut records) = (files.map(File::from), Vec::new());
+        let slots = Slots::open(file, |slot, bytes| {
+            records.push((slot, postcard::from_bytes(bytes).map_err(|_| damaged())?));
+            Ok(())
+        })?;
         if !matches!(records.first(), Some((_, Record::Whole))) {
             return Err(io::Error::other("the killed server could not note the state of the mount"));
         }
-        Ok((Self::of(slots, orders, device)?, records))
+        Ok((Self::of(slots, [originals, heads], orders, device, features)?, records))
     }
 
-    fn of(slots: Slots, orders: &Rc<Orders>, device: &Device) -> io::Result<Self> {
-        let book = Book { slots, orders: orders.clone(), device: device.as_fd().try_clone_to_owned()? };
-        Ok(Self(RefCell::new(Some(book))))
+    fn of(
+        slots: Slots,
+        [originals, heads]: [File; 2],
+        orders: &Rc<Orders>,
+        device: &mut Device,
+        features: Features,
+    ) -> io::Result<Self> {
+        if !features.has(feature::HAS_RESEND) {
+            device.heads = Some(Heads::map(&heads)?);
+        }
+        let book =
+            Book { slots, heads, orders: orders.clone(), device: device.as_fd().try_clone_to_owned()? };
+        Ok(Self { book: RefCell::new(Some(book)), originals: originals.into() })
     }
 
     pub fn is_on(&self) -> bool {
-        self.0.borrow().is_some()
+        self.book.borrow().is_some()
     }
 
     /// Replaces the record in a slot. Returns where it lies now.
@@ -156,13 +185,20 @@ impl Ledger {
             file.write_all(&postcard::to_vec(will).expect("plain data"))?;
             // The file at the program's path may be of another release by then.
             let program = rustix::fs::open("/proc/self/exe", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-            let descriptors = [program.as_fd(), book.device.as_fd(), book.slots.file.as_fd(), file.as_fd()];
+            let descriptors = [
+                program.as_fd(),
+                book.device.as_fd(),
+                file.as_fd(),
+                book.slots.file.as_fd(),
+                self.originals.as_fd(),
+                book.heads.as_fd(),
+            ];
             book.orders.report_with(&Report::Keep, &descriptors)
         });
     }
 
     fn write<T: Default>(&self, write: impl FnOnce(&mut Book) -> io::Result<T>) -> T {
-        let mut book = self.0.borrow_mut();
+        let mut book = self.book.borrow_mut();
         let Some(written) = book.as_mut().map(write) else { return T::default() };
         written.unwrap_or_else(|error| {
             warn(&format!("dfuse: this mount will end if its server is killed: {error}"));

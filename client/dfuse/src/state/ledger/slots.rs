@@ -9,8 +9,6 @@
 
 use std::{fs::File, io, os::unix::fs::FileExt};
 
-use rustix::process::{Resource, getrlimit};
-
 const PAGE_BYTES: u64 = 4096;
 const HEAD_BYTES: usize = 4;
 /// Sizes and offsets of slots are multiples of it.
@@ -23,41 +21,32 @@ pub struct Slot {
     units: u16,
 }
 
-/// A slot, and the record in it.
-type Filled = (Slot, Vec<u8>);
-
 pub struct Slots {
     pub file: File,
     end: u64,
-    /// A write beyond the limit of the process would end it by a signal.
-    end_max: u64,
     /// By their units.
     free: Vec<Vec<u32>>,
     buffer: Vec<u8>,
 }
 
 impl Slots {
-    /// Returns all records too.
-    pub fn open(file: File) -> io::Result<(Self, Vec<Filled>)> {
+    /// Gives each record to `take`.
+    pub fn open(file: File, mut take: impl FnMut(Slot, &[u8]) -> io::Result<()>) -> io::Result<Self> {
         let mut bytes = vec![0; file.metadata()?.len().try_into().map_err(io::Error::other)?];
         file.read_exact_at(&mut bytes, 0)?;
-        let end_max = getrlimit(Resource::Fsize)
-            .current
-            .unwrap_or(u64::MAX)
-            .min(u64::from(u32::MAX) * UNIT_BYTES as u64);
         let free = vec![Vec::new(); PAGE_BYTES as usize / UNIT_BYTES + 1];
-        let (mut slots, mut records) = (Self { file, end: 0, end_max, free, buffer: Vec::new() }, Vec::new());
+        let mut slots = Self { file, end: 0, free, buffer: Vec::new() };
         while let Some([a, b, c, d, rest @ ..]) = bytes.get(slots.end as usize..) {
             let (size, length) = (u16::from_le_bytes([*a, *b]), usize::from(u16::from_le_bytes([*c, *d])));
             let slot = Slot { unit: (slots.end / UNIT_BYTES as u64) as u32, units: size / UNIT_BYTES as u16 };
             match (slot.units, length) {
                 (0, _) => slots.end = (slots.end + 1).next_multiple_of(PAGE_BYTES),
                 (_, 0) => slots.free[usize::from(slot.units)].push(slot.unit),
-                _ => records.push((slot, rest.get(..length).ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())),
+                _ => take(slot, rest.get(..length).ok_or(io::ErrorKind::UnexpectedEof)?)?,
             }
             slots.end += u64::from(size);
         }
-        Ok((slots, records))
+        Ok(slots)
     }
 
     /// Replaces the record in a slot by what `encode` appends. If that needs another slot, both are there for a moment.
@@ -97,7 +86,7 @@ impl Slots {
         } else {
             self.end
         };
-        if start + size > self.end_max {
+        if start + size > u64::from(u32::MAX) * UNIT_BYTES as u64 {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.end = start + size;
@@ -122,7 +111,14 @@ mod tests {
     #[test]
     fn a_successor_finds_the_last_records_and_reuses_the_room_of_the_others() {
         let file = File::from(memfd_create("test", MemfdFlags::CLOEXEC).expect("a file"));
-        let open = || Slots::open(file.try_clone().expect("a descriptor")).expect("read");
+        let open = || {
+            let mut found = Vec::new();
+            let slots = Slots::open(file.try_clone().expect("a descriptor"), |slot, record| {
+                found.push((slot, record.to_vec()));
+                Ok(())
+            });
+            (slots.expect("read"), found)
+        };
         let (mut slots, mut kept, mut random) = (open().0, vec![(Slot::default(), Vec::new()); 100], 1u64);
         for step in 1..=5000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

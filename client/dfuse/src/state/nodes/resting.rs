@@ -55,6 +55,12 @@ pub struct NodeRecord {
     has_identity: bool,
 }
 
+impl NodeRecord {
+    pub fn is_folder(&self) -> bool {
+        self.kind == Kind::Directory.mode_bits()
+    }
+}
+
 struct Resting {
     record: NodeRecord,
     view: Rc<View>,
@@ -270,6 +276,13 @@ impl Nodes {
             false => drop(entry.place.replace(place)),
         }
         Some(entry)
+    }
+
+    /// So many records of another server are about to come.
+    pub fn reserve(&self, count: usize) {
+        let Rested { all, by_place, .. } = &mut *self.rested.borrow_mut();
+        all.reserve(count);
+        by_place.reserve(count);
     }
 
     /// Takes in the record of another server. It gets a slot if it has none.
