@@ -274,6 +274,18 @@ def test_a_mount_with_write_back_ends(home):
     assert has_ended(home, root)
 
 
+@kernels
+def test_a_mount_works_under_a_limit_on_the_size_of_files(home, folder, old_kernel):
+    (program := folder / "dfuse").write_text('#!/bin/sh\nexec prlimit --fsize=100000 dfuse "$@"\n')
+    program.chmod(0o755)
+    root = home.mount(old_kernel=old_kernel, program=program)
+    (root / "file").write_bytes(b"a" * 500_000)
+    with open(root / "file", "r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        memory[:] = memory[:].upper()
+    assert (home.mount() / "file").read_bytes() == b"A" * 500_000
+    assert home.unmount(root) == 0
+
+
 def test_the_successor_is_of_the_same_program(home, folder):
     program = folder / "dfuse"
     program.symlink_to(home.engine.programs / "dfuse")

@@ -90,8 +90,24 @@ def test_a_snapshot_goes_on_after_an_eviction(home):
     root = home.mount("--snapshot=v1")
     assert len(os.listdir(root / "set/0")) == FILES
     home.engine.run("dmg", "pool", "evict", "tank")
-    wait_until("it is open again", lambda: home.shell(root, "cat set/0/0").returncode == 0)
     epoch(root)
+
+
+def test_a_snapshot_shows_no_cached_file_once_its_user_has_lost_access(home, folder):
+    home.engine.run("daos", "container", "create-snap", "tank", home.label, "--snap", "v1")
+    root = home.mount("--snapshot=v1")
+    epoch(root)
+    (folder / "acl").write_text("A::OWNER@:\n")
+    home.engine.run("daos", "container", "overwrite-acl", "tank", home.label, "--acl-file", folder / "acl")
+
+    def is_refused():
+        try:
+            with open(root / "set/0/0", "rb", buffering=0) as file:
+                return not file.read()
+        except PermissionError:
+            return True
+
+    wait_until("the file is refused", is_refused)
 
 
 def test_a_listing_takes_few_requests_and_leaves_the_files_whole(home):

@@ -108,6 +108,12 @@ impl Kernel {
             });
         }
         for Parked { request, is_interrupted, had_no_locks } in parked {
+            // The server before this one may have read it, so the heads lack it.
+            if request.header.opcode == opcode::RELEASE
+                && let Ok(Ok(file)) = request.arguments().take().map(|handle| self.tree.files.get(handle))
+            {
+                self.tree.ledger.free(file.slot.take());
+            }
             let call = Rc::new(Call::new(request, self.tree.now()));
             call.had_no_locks.set(had_no_locks);
             if is_interrupted {
@@ -244,7 +250,7 @@ impl Kernel {
         Ok(())
     }
 
-    fn start(self: &Rc<Self>, call: Rc<Call>, work: impl AsyncFnOnce(&Tree, &Call) -> Outcome + 'static) {
+    fn start(self: &Rc<Self>, call: Rc<Call>, work: impl AsyncFn(&Tree, &Call) -> Outcome + 'static) {
         let kernel = self.clone();
         self.under_way.update(|calls| calls + 1);
         self.tree.env.scheduler().spawn(Class::Foreground, "request", async move {
@@ -263,7 +269,19 @@ impl Kernel {
                 if call.is_given_up() {
                     return Err(EIO);
                 }
-                let mut outcome = work(tree, &call).await;
+                let mut may_repeat = tree.is_without_opens;
+                let mut outcome = loop {
+                    let session = may_repeat.then(|| tree.session());
+                    match (work(tree, &call).await, session) {
+                        (Err(EIO), Some(session))
+                            if matches!(Box::pin(session.say_hello()).await, Ok(false)) =>
+                        {
+                            Box::pin(tree.reconnect()).await?;
+                            may_repeat = false;
+                        }
+                        (outcome, _) => break outcome,
+                    }
+                };
                 if outcome.is_ok() && nfs::must_be_stable(tree, &call) {
                     outcome = Box::pin(kernel.once_stored(outcome)).await;
                 }

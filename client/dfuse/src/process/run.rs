@@ -18,7 +18,7 @@ use std::{
 
 use daos::{Client, DataThreads, FabricChoice, System};
 use daos_program::output::Failure;
-use daos_xstream::{Class, Clock, Either, Env, Spawn, join_all, race, rpc::Status, spawn_joined, timeout};
+use daos_xstream::{Class, Clock, Either, Env, Spawn, join_all, race, spawn_joined, timeout};
 use signal_hook::iterator::Signals;
 
 use crate::{
@@ -371,11 +371,14 @@ async fn say_hello(kernel: Rc<Kernel>) {
         }
         // The next call that needs an engine hears of trouble.
         let session = tree.session();
-        match timeout(clock, clock.now() + HELLO_MAX, session.container.epochs()).await {
-            Ok(Ok(_)) => locks::end_owed(tree).await,
-            // A mount of the past has no leases, whose requests would tell it.
-            Ok(Err(error)) if error.status() == Status::BAD_HANDLE.0 => session.top.fs.note_lost(),
-            _ => {}
+        if let Ok(Ok(true)) = timeout(clock, clock.now() + HELLO_MAX, session.say_hello()).await {
+            locks::end_owed(tree).await;
+        }
+        // Its user may have lost access, and the kernel would never ask.
+        if tree.is_without_opens && session.is_lost() && !session.is_uncached.replace(true) {
+            for number in tree.nodes.numbers().into_iter().take_while(|_| tree.session().is_lost()) {
+                tree.invalidator.drop_pages(number).await;
+            }
         }
     }
 }

@@ -22,7 +22,7 @@ use daos_program::{
     moments::{epoch_at, epoch_of},
     output::Failure,
 };
-use daos_xstream::{Env, Rng};
+use daos_xstream::{Env, Rng, rpc::Status};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -54,6 +54,8 @@ pub struct Session {
     pub top: Rc<View>,
     past: RefCell<HashMap<Past, Weak<View>>>,
     pub settled: Settled,
+    /// It is lost, and the kernel was made to drop its files.
+    pub is_uncached: Cell<bool>,
 }
 
 /// What a folder in `.snapshots` shows. A snapshot and a moment of one epoch open to different users, so they share nothing.
@@ -318,7 +320,16 @@ impl Session {
         let top = View::new(fs, (!mount.is_read_only).then_some(mount), None);
         // No spare view has it.
         top.life.set(container.env().rng().next_u64() as u32 | 1);
-        Self { pool, container, meter, watch, top, past: RefCell::default(), settled: Settled::default() }
+        Self {
+            pool,
+            container,
+            meter,
+            watch,
+            top,
+            past: RefCell::default(),
+            settled: Settled::default(),
+            is_uncached: Cell::new(false),
+        }
     }
 
     /// A view that shows nothing yet, for the stale nodes of another process.
@@ -328,6 +339,15 @@ impl Session {
 
     pub fn is_lost(&self) -> bool {
         self.top.is_lost()
+    }
+
+    /// Tells the services that its handle is in use. False: it is lost, which a mount of the past learns in no other way.
+    pub async fn say_hello(&self) -> Result<bool, DaosError> {
+        match self.container.epochs().await {
+            Err(error) if error.status() == Status::BAD_HANDLE.0 => self.top.fs.note_lost(),
+            answer => drop(answer?),
+        }
+        Ok(!self.is_lost())
     }
 
     /// The view of a snapshot or moment. It lasts while the kernel knows one of its nodes.

@@ -179,7 +179,8 @@ impl Tree {
                 refused
             },
         )?;
-        warn(&format!("dfuse: {name} was evicted, and is open again; programs must open their files again"));
+        let advice = if self.is_without_opens { "" } else { "; programs must open their files again" };
+        warn(&format!("dfuse: {name} was evicted, and is open again{advice}"));
         if self.is_unbuffered.get() {
             session.top.fs.stop_caching();
         }

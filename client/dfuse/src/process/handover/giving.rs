@@ -10,7 +10,7 @@
 use std::{os::fd::AsFd, rc::Rc, time::Duration};
 
 use daos_program::output::Failure;
-use daos_xstream::{Class, Clock, Env, Time, rpc::Status, spawn_joined, timeout};
+use daos_xstream::{Class, Clock, Env, Time, spawn_joined, timeout};
 
 use super::{
     image::{Image, ParkedImage, VERSION},
@@ -74,11 +74,7 @@ async fn pause(kernel: &Rc<Kernel>) -> Result<Time, String> {
 
 /// Returns a session whose handles are open.
 async fn probe(tree: Rc<Tree>) -> Result<Rc<Session>, String> {
-    let session = tree.session();
-    match session.container.epochs().await {
-        Err(error) if error.status() == Status::BAD_HANDLE.0 => session.top.fs.note_lost(),
-        answer => drop(answer.map_err(|error| Failure::from(error).message)?),
-    }
+    tree.session().say_hello().await.map_err(|error| Failure::from(error).message)?;
     tree.reconnect().await.map_err(|_| "it was evicted, and cannot be opened again".to_owned())?;
     Ok(tree.session())
 }

@@ -144,7 +144,8 @@ impl Ledger {
         if !matches!(records.first(), Some((_, Record::Whole))) {
             return Err(io::Error::other("the killed server could not note the state of the mount"));
         }
-        Ok((Self::of(slots, [originals, heads], orders, device, features)?, records))
+        let ledger = Self::of(slots, [originals, heads], orders, device, features)?;
+        ledger.is_on().then_some((ledger, records)).ok_or_else(damaged)
     }
 
     fn of(
@@ -154,12 +155,13 @@ impl Ledger {
         device: &mut Device,
         features: Features,
     ) -> io::Result<Self> {
-        if !features.has(feature::HAS_RESEND) {
-            device.heads = Some(Heads::map(&heads)?);
-        }
         let book =
             Book { slots, heads, orders: orders.clone(), device: device.as_fd().try_clone_to_owned()? };
-        Ok(Self { book: RefCell::new(Some(book)), originals: originals.into() })
+        let ledger = Self { book: RefCell::new(Some(book)), originals: originals.into() };
+        if !features.has(feature::HAS_RESEND) {
+            device.heads = ledger.write(|book| Heads::map(&book.heads).map(Some));
+        }
+        Ok(ledger)
     }
 
     pub fn is_on(&self) -> bool {

@@ -291,8 +291,19 @@ impl Nodes {
             self.ledger.put(Slot::default(), || Record::Node(number, view.name(), record.clone()))
         });
         let resting = Resting { record, view: view.clone(), pages: ClosedPages::default(), slot };
+        let is_taken =
+            |(parent, name): (u64, &[u8])| self.by_place.borrow().contains_key(&(parent, name.to_vec()));
+        let has_place = !resting.place().is_some_and(is_taken);
         // The kill has come while a record moved to another slot.
-        self.rested.borrow_mut().insert(number, resting, true).inspect(|earlier| self.ledger.free(*earlier));
+        self.rested
+            .borrow_mut()
+            .insert(number, resting, has_place)
+            .inspect(|earlier| self.ledger.free(*earlier));
+    }
+
+    /// Those with an entry come first.
+    pub fn numbers(&self) -> Vec<u64> {
+        self.entries.borrow().keys().chain(self.rested.borrow().all.keys()).copied().collect()
     }
 
     /// Visits the nodes that rest.

@@ -19,7 +19,7 @@ use std::{
 
 use daos_xstream::{Class, Env, Spawn};
 use rustix::param::page_size;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     fuse::Invalidator,
@@ -52,7 +52,16 @@ pub struct CopiesImage {
     node: u64,
     range: Range<u64>,
     /// Zeros follow.
+    #[serde(serialize_with = "put_at_once", deserialize_with = "take_at_once")]
     bytes: Vec<u8>,
+}
+
+fn put_at_once<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_bytes(bytes)
+}
+
+fn take_at_once<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+    <&[u8]>::deserialize(from).map(Vec::from)
 }
 
 /// The copies of a mount.
