@@ -238,10 +238,10 @@ impl Table {
     }
 
     fn reclaimers(&mut self, container: Uuid) -> impl Iterator<Item = (&Holder, &mut Session)> {
-        let sessions = self.sessions.range_mut((container, Uuid::nil())..=(container, Uuid::max()));
-        sessions
-            .take(if self.reclaiming > 0 { usize::MAX } else { 0 })
-            .filter(|(_, session)| session.state == State::Reclaiming)
+        // Each fetch asks, so even the search for the range would grow with the count of mounts.
+        let range = (container, Uuid::nil())..=(container, Uuid::max());
+        let sessions = (self.reclaiming > 0).then(|| self.sessions.range_mut(range));
+        sessions.into_iter().flatten().filter(|(_, session)| session.state == State::Reclaiming)
     }
 
     /// Whether any handle may hold a write lease that covers a key.
