@@ -5,6 +5,7 @@ Run it as root. Engine and mounts share this machine, in a mount namespace of th
 """
 
 import argparse
+import fcntl
 import json
 import os
 import re
@@ -112,6 +113,8 @@ class Bench:
         memory = sum(map(int, re.findall(r"(?:RssAnon|VmSwap):\s+(\d+)", (server / "status").read_text()))) * 1024
         memory += sum(file.stat().st_blocks * 512 for file in (server / "fd").iterdir() if "memfd:dfuse" in os.readlink(file))
         pauses = []
+        # The mount ends if a restart is too late for it.
+        fcntl.flock(self.stack.enter_context((root / "set0/1" / NAMES[0]).open()), fcntl.LOCK_EX)
         for _ in range(runs):
             begun = time.monotonic()
             self.home.kill_server(root, signal.SIGKILL)

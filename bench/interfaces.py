@@ -5,6 +5,7 @@
   bench/interfaces.py --only read_file --rounds 9       the rows with this text in their names
 
 It uses the adapters of the comparing test, and one engine in memory. It needs root. Nothing else should run meanwhile.
+Run it with the Python of `scripts/venv.sh`, which has fsspec.
 
 | Calls | Goal for the processor time |
 |---|---|
