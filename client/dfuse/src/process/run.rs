@@ -46,7 +46,7 @@ use crate::{
         relay::Relay,
         restart, trust,
     },
-    state::{ledger::Ledger, session::Session, tree::Tree},
+    state::{ledger::Ledger, originals::Originals, session::Session, tree::Tree},
 };
 
 /// How often the services hear that the mount lives.
@@ -83,7 +83,7 @@ pub fn run(arguments: &Dfuse, mount: &Mount) -> Result<ExitCode, Failure> {
     scheduler.spawn(
         Class::Background,
         "keep buffers",
-        keep_buffers(kernel.relay.clone(), client.env().clone()),
+        keep_buffers(kernel.relay.clone(), kernel.tree.originals.clone(), client.env().clone()),
     );
     scheduler.spawn(Class::Foreground, "hello", say_hello(kernel.clone()));
     scheduler.spawn(Class::Foreground, "report", usage::report(kernel.clone()));
@@ -140,7 +140,7 @@ fn begin(
         }
     };
     orders.pass_on(signals)?;
-    let ledger = Ledger::of_mount(mount, orders, &mut device, features)?;
+    let ledger = Ledger::of_mount(mount, orders, &mut device, features, None)?;
     let kernel = Kernel::serve(
         device,
         Rc::new(Tree::new(client, session, mount.clone(), features, (invalidator, ledger))),
@@ -350,7 +350,7 @@ fn greet(descriptor: OwnedFd, wanted: u64, place: &Path) -> io::Result<(Device, 
 }
 
 /// Keeps the memory of large requests and of reading ahead while they go on, because fresh memory costs more than filling it.
-async fn keep_buffers(relay: Rc<Relay>, env: daos::ClientEnv) {
+async fn keep_buffers(relay: Rc<Relay>, originals: Rc<Originals>, env: daos::ClientEnv) {
     const KEPT_BYTES: usize = 240 << 20;
     const IDLE: Duration = Duration::from_secs(5);
     daos_xstream::keep_further_buffers(KEPT_BYTES);
@@ -358,6 +358,7 @@ async fn keep_buffers(relay: Rc<Relay>, env: daos::ClientEnv) {
         env.clock().sleep_until(env.clock().now() + IDLE).await;
         daos_xstream::free_idle_buffers();
         relay.device.free_idle_buffers();
+        originals.free_spare();
     }
 }
 

@@ -140,7 +140,7 @@ fn freeze(kernel: &Kernel, orders: &Orders, attempt: u64, since: Time) -> Result
     let (file, bytes) = image.write().map_err(failed)?;
     let patience = RESTORING_MAX.min(RESTORING_MIN + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64));
     let (paused_ms, patience_ms) = (tree.now().since(since).as_millis() as u64, patience.as_millis() as u64);
-    let descriptors = [kernel.relay.device.as_fd(), file.as_fd()];
+    let descriptors = [kernel.relay.device.as_fd(), file.as_fd(), tree.ledger.originals.as_fd()];
     orders.report_with(&Report::Image { attempt, paused_ms, patience_ms }, &descriptors).map_err(failed)?;
     drop((image, file));
     while !matches!(orders.wait().0, Order::Resume) {}

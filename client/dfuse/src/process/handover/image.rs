@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{
     nodes::NodeRecord,
-    originals::CopiesImage,
+    originals::ExtentRecord,
     session::{Past, View, Way},
 };
 
@@ -57,7 +57,8 @@ pub struct Later {
     pub way: Way,
     /// The nodes without an entry, each with its number and an index of [`Image::views`].
     pub resting: Vec<(u64, usize, NodeRecord)>,
-    pub originals: Vec<CopiesImage>,
+    /// Their bytes lie in a file that comes beside the image.
+    pub originals: Vec<ExtentRecord>,
 }
 
 #[derive(Serialize, Deserialize)]

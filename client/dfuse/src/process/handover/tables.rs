@@ -14,6 +14,7 @@ use crate::state::{
     files::OpenFile,
     listing::Listing,
     nodes::Entry,
+    originals::Originals,
     session::{Node, View},
     tree::Tree,
 };
@@ -108,7 +109,7 @@ pub(super) fn restore(tree: &mut Tree, mut import: Import, tables: Tables, later
     for (handle, file) in tables.files {
         tree.files.insert(handle, OpenFile::restore(&file, &import)?).record(&tree.ledger, handle);
     }
-    tree.originals.restore(later.originals);
+    tree.originals = Rc::new(Originals::restore(tree.ledger.clone(), later.originals));
     for (handle, listing) in tables.listings {
         tree.listings.insert(handle, Listing::restore(listing, &import)?);
     }

@@ -35,14 +35,16 @@ const MOUNTING_MAX: Duration = Duration::from_secs(3);
 /// Takes the mount over from the old server, and serves it whenever the client runs.
 pub fn take(client: &Client, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Kernel>, Failure> {
     orders.report(&Report::Ready { release: RELEASE.to_owned(), versions: vec![VERSION_BEFORE, VERSION] })?;
-    let (Order::Restore, descriptors) = orders.wait() else { return Err(damaged().into()) };
+    let (Order::Restore, mut descriptors) = orders.wait() else { return Err(damaged().into()) };
+    // An image of the version before comes without originals.
+    let originals = if descriptors.len() > 2 { descriptors.pop() } else { None };
     let [device, image] = <[OwnedFd; 2]>::try_from(descriptors).map_err(|_| damaged())?;
     let (mut device, mut image) = (Device::new(device)?, Image::read(image)?);
     let parked = |ParkedImage { request, is_interrupted, had_no_locks }| {
         Ok(Parked { request: Request::new(Bytes::from(request))?, is_interrupted, had_no_locks })
     };
     let parked = image.parked.drain(..).map(parked).collect::<io::Result<Vec<_>>>()?;
-    let ledger = Ledger::of_mount(mount, orders, &mut device, Features(image.features))?;
+    let ledger = Ledger::of_mount(mount, orders, &mut device, Features(image.features), originals)?;
     let tree = restore(client, mount, (&device, ledger), image)?;
     // From here on nothing can fail, and nothing runs before the client does.
     let kernel = Kernel::serve(device, Rc::new(tree))?;

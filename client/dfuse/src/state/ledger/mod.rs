@@ -113,9 +113,11 @@ impl Ledger {
         orders: &Rc<Orders>,
         device: &mut Device,
         features: Features,
+        originals: Option<OwnedFd>,
     ) -> io::Result<Self> {
         let file = |name| memfd_create(name, MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING).map(File::from);
-        let originals = file("dfuse-originals")?;
+        let originals =
+            originals.map_or_else(|| file("dfuse-originals"), |inherited| Ok(inherited.into()))?;
         if mount.writes_back && !mount.is_read_only {
             return Ok(Self::off(originals));
         }

@@ -17,13 +17,13 @@ use serde::{Deserialize, Serialize};
 /// The memory that an extent takes beside its pages.
 const OVERHEAD_BYTES: usize = 128;
 
-/// Each set has a bit for each page.
+/// Each set has a bit for each page. The order and the types of the fields are part of the format of an image.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
     frame: u64,
     /// The pages that have a copy.
     pub known: u64,
-    /// Those that take memory. The others have only zeros.
+    /// Those that may take memory.
     filled: u64,
 }
 
@@ -68,7 +68,8 @@ fn runs_of(mut pages: u64) -> impl Iterator<Item = Range<usize>> {
 pub struct Frames {
     file: Rc<File>,
     count: u64,
-    free: Vec<u64>,
+    /// They keep their memory for a while, because fresh memory costs more than filling it.
+    spare: Vec<Extent>,
 }
 
 impl Frames {
@@ -76,19 +77,30 @@ impl Frames {
     pub fn open<'a>(file: Rc<File>, extents: impl Iterator<Item = &'a Extent>) -> Self {
         let mut used = Vec::from_iter(extents.map(|extent| extent.frame));
         used.sort_unstable();
-        let count = used.last().map_or(0, |last| last + 1);
-        Self { file, count, free: (0..count).filter(|frame| used.binary_search(frame).is_err()).collect() }
+        let written = file.metadata().map_or(0, |file| file.len().div_ceil(Extent::bytes() as u64));
+        let count = used.last().map_or(0, |last| last + 1).max(written);
+        let unused = (0..count).filter(|frame| used.binary_search(frame).is_err());
+        Self {
+            file,
+            count,
+            spare: unused.map(|frame| Extent { frame, known: 0, filled: u64::MAX }).collect(),
+        }
     }
 
     pub fn allocate(&mut self) -> Extent {
-        let frame = self.free.pop().unwrap_or(self.count);
-        self.count = self.count.max(frame + 1);
-        Extent { frame, known: 0, filled: 0 }
+        let extent = self.spare.pop().unwrap_or(Extent { frame: self.count, known: 0, filled: 0 });
+        self.count = self.count.max(extent.frame + 1);
+        extent
     }
 
     pub fn free(&mut self, extent: Extent) {
-        let _ = self.punch(&extent, &(0..Extent::bytes()));
-        self.free.push(extent.frame);
+        self.spare.push(extent);
+    }
+
+    pub fn trim_spare(&mut self) {
+        let mut spare = std::mem::take(&mut self.spare);
+        spare.iter_mut().for_each(|extent| self.trim(extent));
+        self.spare = spare;
     }
 
     fn punch(&self, extent: &Extent, bytes: &Range<usize>) -> io::Result<()> {
@@ -130,13 +142,6 @@ impl Frames {
     /// Returns the memory of pages that are no longer known.
     pub fn trim(&self, extent: &mut Extent) {
         runs_of(extent.filled & !extent.known).for_each(|run| self.zero(extent, &run));
-    }
-
-    /// All copies of an extent. Runs of zeros come without bytes.
-    pub fn runs(&self, extent: &Extent) -> impl Iterator<Item = (Range<usize>, Vec<u8>)> {
-        let filled = runs_of(extent.known & extent.filled)
-            .filter_map(|run| Some((run.clone(), self.read(extent, &run).ok()?)));
-        filled.chain(runs_of(extent.known & !extent.filled).map(|run| (run, Vec::new())))
     }
 
     /// Only the bytes of known pages mean anything.

@@ -8,7 +8,7 @@
 //! * A page in the kernel differs from its copy only by stores of mappings. So every other change of a page is noted here.
 //! * A page without a copy counts as changed in all bytes.
 //! * To stay within [`BYTES_MAX`], the kernel is made to drop pages before their copies go.
-//! * The kernel's pages outlast a server, and so do their copies: in the ledger, and in the image of a handover.
+//! * The kernel's pages outlast a server, and so do their copies: a successor gets the file of [`frames`].
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,7 +19,7 @@ use std::{
 
 use daos_xstream::{Class, Env, Spawn};
 use rustix::param::page_size;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     fuse::Invalidator,
@@ -38,30 +38,12 @@ use frames::{Extent, Frames, pages_of, whole_pages};
 /// The memory for the copies of a mount.
 const BYTES_MAX: usize = 256 << 20;
 
-/// An extent in the ledger.
-#[derive(Serialize, Deserialize)]
+/// An extent in the ledger, or in the image of a handover. The order and the types of the fields are part of the format of that.
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct ExtentRecord {
     node: u64,
     start: u64,
     extent: Extent,
-}
-
-/// The copies of some pages in the image of a handover. The order and the types of the fields are part of its format.
-#[derive(Serialize, Deserialize)]
-pub struct CopiesImage {
-    node: u64,
-    range: Range<u64>,
-    /// Zeros follow.
-    #[serde(serialize_with = "put_at_once", deserialize_with = "take_at_once")]
-    bytes: Vec<u8>,
-}
-
-fn put_at_once<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_bytes(bytes)
-}
-
-fn take_at_once<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-    <&[u8]>::deserialize(from).map(Vec::from)
 }
 
 /// The copies of a mount.
@@ -112,7 +94,7 @@ fn within(start: u64, unit: usize, range: &Range<u64>) -> Range<usize> {
 }
 
 impl Originals {
-    /// `records` are those that a killed server has left.
+    /// `records` are those that another server has left.
     pub fn open(ledger: Rc<Ledger>, records: Vec<(Slot, ExtentRecord)>) -> Self {
         let frames = Frames::open(ledger.originals.clone(), records.iter().map(|(_, record)| &record.extent));
         let mut files = HashMap::<u64, Copies>::new();
@@ -231,22 +213,22 @@ impl Originals {
         self.files.borrow().keys().copied().collect()
     }
 
-    pub fn image(&self) -> Vec<CopiesImage> {
-        let (files, frames) = (self.files.borrow(), self.frames.borrow());
-        let extents =
-            files.iter().flat_map(|(node, copies)| copies.extents.iter().map(move |kept| (*node, kept)));
-        let images = extents.flat_map(|(node, (start, kept))| {
-            frames.runs(&kept.extent).map(move |(run, bytes)| CopiesImage {
-                node,
-                range: start + run.start as u64..start + run.end as u64,
-                bytes,
-            })
+    pub fn image(&self) -> Vec<ExtentRecord> {
+        let files = self.files.borrow();
+        let records = files.iter().flat_map(|(&node, copies)| {
+            copies.extents.iter().map(move |(&start, kept)| ExtentRecord { node, start, extent: kept.extent })
         });
-        images.collect()
+        records.collect()
     }
 
-    pub fn restore(&self, image: Vec<CopiesImage>) {
-        image.into_iter().for_each(|CopiesImage { node, range, bytes }| self.fill(node, range, &bytes));
+    pub fn restore(ledger: Rc<Ledger>, image: Vec<ExtentRecord>) -> Self {
+        let record = |record| (ledger.put(Slot::default(), || Record::Originals(record)), record);
+        Self::open(ledger.clone(), image.into_iter().map(record).collect())
+    }
+
+    /// Returns the memory of the copies that have ended.
+    pub fn free_spare(&self) {
+        self.frames.borrow_mut().trim_spare();
     }
 
     fn update(&self, node: u64, change: impl FnOnce(&mut Copies)) {
@@ -274,8 +256,6 @@ impl Originals {
             kept.slot =
                 self.ledger.put(kept.slot, || Record::Originals(ExtentRecord { node, start, extent }));
         }
-        // Not before the record says so: a successor would take the pages for zeros.
-        frames.trim(&mut kept.extent);
         copies.bytes += kept.extent.weight();
         copies.extents.insert(start, kept);
     }
@@ -283,6 +263,10 @@ impl Originals {
     fn keep_only(&self, node: u64, copies: &mut Copies, pages: impl Fn(&Kept) -> u64) {
         for start in Vec::from_iter(copies.extents.keys().copied()) {
             self.change(node, copies, start, |_, kept| kept.extent.known &= pages(kept));
+            // Not before the record says so: a successor would take the pages for zeros.
+            if copies.extents.contains_key(&start) {
+                self.change(node, copies, start, |frames, kept| frames.trim(&mut kept.extent));
+            }
         }
     }
 
@@ -295,6 +279,10 @@ impl Originals {
 
     /// Drops the pages of the files with the most copies. The kernel writes the dirty ones back first.
     async fn evict(self: Rc<Self>, invalidator: Invalidator) {
+        // Frames may still have pages of their earlier use.
+        for node in self.nodes() {
+            self.update(node, |copies| self.keep_only(node, copies, |_| u64::MAX));
+        }
         while self.bytes.get() > BYTES_MAX {
             let largest =
                 self.files.borrow().iter().max_by_key(|(_, copies)| copies.bytes).map(|(node, _)| *node);

@@ -42,10 +42,12 @@ fn a_write_back_has_changed_what_differs_from_a_known_page() {
             18 => {
                 originals.end(node);
                 known.fill(false);
+                if start % 2 == 0 {
+                    originals.free_spare();
+                }
             }
             _ => {
-                let image = std::mem::replace(&mut originals, empty()).image();
-                originals.restore(image);
+                originals = Originals::restore(originals.ledger.clone(), originals.image());
             }
         }
         let (around, stored) = (start.saturating_sub(page)..size.min(end + page), start + below(end - start));
@@ -55,6 +57,7 @@ fn a_write_back_has_changed_what_differs_from_a_known_page() {
         assert!(changed.eq(around.filter(|at| *at == stored || !known[at / page]).map(|at| at as u64)));
     }
     (0..2).for_each(|node| originals.end(node));
+    originals.free_spare();
     let taken = rustix::fs::fstat(&originals.ledger.originals).expect("its state").st_blocks;
     assert_eq!((originals.bytes.get(), taken), (0, 0));
 }
