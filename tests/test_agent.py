@@ -18,6 +18,7 @@ import pytest
 from cluster import Cluster, wait_until
 from configured import Configured
 from nodes import ComputeNode
+from test_audit import line_of
 
 ALICE, BOB, PHYSICS, ADMINISTRATOR = 41001, 41002, 41100, 41500
 # Every Debian has this account.
@@ -115,9 +116,8 @@ def test_the_root_of_a_node_may_be_an_administrator_and_stops_no_engine(lone):
         assert "stops no engine" in node.refused(0, "dmg", "system", "stop")
         assert "same node" in node.refused(0, "dmg", "node", "add", "wider", "--days", 1)
     lone.run("dmg", "system", "query")
-    lines = [json.loads(line) for file in (lone.folder / "audit").glob("*") for line in file.read_text().splitlines()]
-    outcomes = [(line["action"], line["outcome"]) for line in lines]
-    assert {("node_key_create", "done"), ("node_key_create", "denied"), ("engine_stop", "denied")} <= set(outcomes)
+    for action, outcome in (("node_key_create", "done"), ("node_key_create", "denied"), ("engine_stop", "denied")):
+        assert line_of(lone.folder, action=action, outcome=outcome)
 
 
 def test_an_administrator_by_an_agent_neither_stops_a_rank_nor_makes_an_s3_key(system):
