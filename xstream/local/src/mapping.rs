@@ -9,7 +9,7 @@ use rustix::{
 
 /// Gives a memfd that allows seals a fixed size, and maps it until this process ends.
 ///
-/// Whoever else holds the file may use it only after that end. Nor may this process use it in any other way from now on.
+/// Other processes may use the file only after that end. This process may use the file only through the mapping.
 pub fn map_for_life(file: &File, bytes: usize) -> io::Result<&'static mut [u8]> {
     file.set_len(bytes as u64)?;
     fcntl_add_seals(file, SealFlags::SHRINK)?;
