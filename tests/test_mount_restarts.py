@@ -276,7 +276,7 @@ def test_a_mount_with_write_back_ends(home):
 
 @kernels
 def test_a_mount_works_under_a_limit_on_the_size_of_files(home, folder, old_kernel):
-    (program := folder / "dfuse").write_text('#!/bin/sh\nexec prlimit --fsize=100000 dfuse "$@"\n')
+    (program := folder / "dfuse").write_text(f'#!/bin/sh\nexec prlimit --fsize=100000 dfuse "$@" 2>>{folder}/log\n')
     program.chmod(0o755)
     root = home.mount(old_kernel=old_kernel, program=program)
     (root / "file").write_bytes(b"a" * 500_000)
@@ -284,6 +284,7 @@ def test_a_mount_works_under_a_limit_on_the_size_of_files(home, folder, old_kern
         memory[:] = memory[:].upper()
     assert (home.mount() / "file").read_bytes() == b"A" * 500_000
     assert home.unmount(root) == 0
+    assert (folder / "log").read_text().count("cannot keep the copy of a page") == 1
 
 
 def test_the_successor_is_of_the_same_program(home, folder):

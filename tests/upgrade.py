@@ -2,13 +2,15 @@
 
 Before the last one is upgraded, another one goes back once. After each restart, fresh clients must find all that was acknowledged.
 New clients are refused until the last engine is upgraded, and so is the handover of the mounts, which then has to succeed.
-Each mount has a written file and a removed one open all the while. A second pool is short of space, and has no hollow extent before the end.
+Each mount has a written file and a removed one open all the while, and a page mapped during its handover.
+A second pool is short of space, and has no hollow extent before the end.
 In the end clients of both releases write and read, and the new engines survive a crash.
 """
 
 import argparse
 import hashlib
 import itertools
+import mmap
 import os
 import random
 import signal
@@ -100,6 +102,25 @@ class Writer:
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                     assert os.pread(file.fileno(), 4 << 20, 0) == first + second, f"{file.name} is not as acknowledged"
                 self.files["/marked"] = first + second
+
+    @contextmanager
+    def holding_a_mapping(self, clients: System) -> Iterator[None]:
+        """Keeps a page mapped. Afterwards a store into it must leave the byte alone that another mount writes."""
+        with ExitStack() as stack:
+            with self.changing:
+                file = stack.enter_context((self.opened / "mapped").open("x+b", buffering=0))
+                file.write(b"ab")
+                os.fsync(file.fileno())
+                memory = stack.enter_context(mmap.mmap(file.fileno(), 0))
+                self.files["/mapped"] = memory[:]
+            yield
+            with self.changing, clients.mounted(self.container) as other:
+                memory[:1] = b"A"
+                with (other / "mapped").open("r+b") as same:
+                    os.pwrite(same.fileno(), b"B", 1)
+                memory.flush()
+                os.fsync(file.fileno())
+                self.files["/mapped"] = b"AB"
 
     def _open(self, clients: System) -> AbstractContextManager[Any]:
         return clients.mounted(self.container, *["--write-back"] * self.writes_back)
@@ -329,6 +350,8 @@ def upgrade(cluster: MixedCluster) -> None:
         assert cluster.have_led == {"old", "new"}, f"only {cluster.have_led} engines have led beside the others"
         listed = [one for one in new.json("dmg", "client", "list")["clients"] if one["containers"]]
         assert len(listed) >= len(writers) and all(one["process"] is None for one in listed), listed
+        for writer in writers[:2]:
+            holding.enter_context(writer.holding_a_mapping(new))
         assert all(hand_over()), "a mount was not handed over"
         check()
         holding.close()

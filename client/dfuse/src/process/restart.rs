@@ -22,7 +22,7 @@ use std::{
 
 use daos::{Client, Container, DaosError, ObjectId, fs::LockSet};
 use daos_program::output::Failure;
-use daos_xstream::{Class, Clock, Env, Spawn, Time, join_all};
+use daos_xstream::{Clock, Env, Spawn, Time, join_all};
 use rustix::fs::OFlags;
 
 use crate::{
@@ -34,6 +34,7 @@ use crate::{
         files::OpenFile,
         ledger::{FileRecord, Ledger, Record, Slot, ViewName, Will},
         locks::LockRecord,
+        mappings,
         nodes::{Access, NodeRecord},
         originals::{ExtentRecord, Originals},
         requests,
@@ -116,19 +117,7 @@ pub fn restart(
     })?;
     let kernel = Kernel::serve(device, Rc::new(tree))?;
     // The killed server may have owed them a drop, after a direct write.
-    let mapped = kernel
-        .tree
-        .files
-        .all()
-        .into_iter()
-        .filter_map(|handle| kernel.tree.files.get(handle).ok())
-        .filter(|file| file.entry.pages.may_be_mapped());
-    let (mapped, tree) = (BTreeSet::from_iter(mapped.map(|file| file.entry.number)), kernel.tree.clone());
-    client.env().scheduler().spawn(Class::Foreground, "drop mapped pages", async move {
-        for number in mapped {
-            tree.invalidator.drop_pages(number).await;
-        }
-    });
+    mappings::drop_mapped_pages(&kernel.tree, |_| true);
     Ok(kernel)
 }
 

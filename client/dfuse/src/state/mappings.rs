@@ -13,6 +13,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
     ops::Range,
     rc::Rc,
     time::Duration,
@@ -145,4 +146,17 @@ impl Drop for Transfer {
 fn without(parts: &[Range<u64>], cut: &Range<u64>) -> Vec<Range<u64>> {
     let sides = |part: &Range<u64>| [part.start..part.end.min(cut.start), part.start.max(cut.end)..part.end];
     parts.iter().flat_map(sides).filter(|side| !side.is_empty()).collect()
+}
+
+/// Makes the kernel drop the pages of the `chosen` nodes, if they allow a writable mapping. It does not wait for that.
+pub fn drop_mapped_pages(tree: &Tree, chosen: impl Fn(u64) -> bool) {
+    let files = tree.files.all().into_iter().filter_map(|handle| tree.files.get(handle).ok());
+    let mapped = files.filter(|file| file.entry.pages.may_be_mapped()).map(|file| file.entry.number);
+    let nodes = BTreeSet::from_iter(mapped.filter(|node| chosen(*node)));
+    let invalidator = tree.invalidator.clone();
+    tree.env.scheduler().spawn(Class::Foreground, "drop mapped pages", async move {
+        for node in nodes {
+            invalidator.drop_pages(node).await;
+        }
+    });
 }

@@ -1,6 +1,6 @@
 //! The successor's steps.
 
-use std::{io, os::fd::OwnedFd, rc::Rc, time::Duration};
+use std::{collections::HashSet, io, os::fd::OwnedFd, rc::Rc, time::Duration};
 
 use daos::{Bytes, Client, DaosError, Epoch};
 use daos_program::output::Failure;
@@ -22,6 +22,7 @@ use crate::{
     },
     state::{
         ledger::Ledger,
+        mappings,
         nodes::ROOT,
         parking::Parked,
         session::{Session, View, Way},
@@ -52,6 +53,9 @@ pub fn take(client: &Client, mount: &Mount, orders: &Rc<Orders>) -> Result<Rc<Ke
     let (Order::Go, _) = orders.wait() else { return Err(damaged().into()) };
     orders.report(&Report::Serving)?;
     kernel.run(parked);
+    // A page without a copy would be stored whole. It gets one when the kernel reads it again.
+    let copied = HashSet::<u64>::from_iter(kernel.tree.originals.nodes());
+    mappings::drop_mapped_pages(&kernel.tree, |node| !copied.contains(&node));
     kernel.tree.ledger.leave(&kernel.tree.will());
     let (tree, orders) = (kernel.tree.clone(), orders.clone());
     super::claim(&kernel.tree, async move || {

@@ -6,13 +6,15 @@
 //!
 //! * A page is written whole before it counts as known. So it does not matter what its frame has held before.
 
-use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, rc::Rc};
+use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, rc::Rc, sync::Once};
 
 use rustix::{
     fs::{FallocateFlags, fallocate},
     param::page_size,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::log::warn;
 
 /// The memory that an extent takes beside its pages.
 const OVERHEAD_BYTES: usize = 128;
@@ -37,7 +39,14 @@ impl Extent {
     }
 
     fn forget_unless(&mut self, done: io::Result<()>, range: &Range<usize>) {
-        if done.is_err() {
+        static WARNING: Once = Once::new();
+        if let Err(error) = done {
+            WARNING.call_once(|| {
+                warn(&format!(
+                    "dfuse: cannot keep the copy of a page ({error}). A mapping that changes it will store it whole, \
+                     also over bytes of other clients. Mount again with a higher ulimit -f, or more memory."
+                ));
+            });
             self.known &= !pages_of(range);
         }
     }
