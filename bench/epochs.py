@@ -114,7 +114,7 @@ class Bench:
         memory += sum(file.stat().st_blocks * 512 for file in (server / "fd").iterdir() if "memfd:dfuse" in os.readlink(file))
         pauses = []
         # The mount ends if a restart is too late for it.
-        fcntl.flock(self.stack.enter_context((root / "set0/1" / NAMES[0]).open()), fcntl.LOCK_EX)
+        fcntl.flock(self.stack.enter_context((root / "set0/0" / NAMES[1]).open()), fcntl.LOCK_EX)
         for _ in range(runs):
             begun = time.monotonic()
             self.home.kill_server(root, signal.SIGKILL)
