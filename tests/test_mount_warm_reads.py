@@ -144,11 +144,12 @@ def test_after_a_pause_only_what_has_changed_is_fetched(home):
 
 
 @pytest.mark.slow
-def test_files_that_rest_stay_right(home):
+def test_files_that_rest_stay_right(home, folder):
     """A mount keeps 8,192 files awake."""
+    home.output(folder, "mkdir many; cd many; seq 20000 | xargs touch")
+    home.engine.run("daos", "filesystem", "copy", folder / "many", f"daos://tank/{home.label}/many")
     root, other = home.mount(), home.mount()
     epoch(root)
-    home.output(other, "mkdir many; cd many; seq 20000 | xargs touch")
     time.sleep(0.3)
     for _ in range(2):
         assert len(home.output(root, "ls -l many").splitlines()) == 20_001
