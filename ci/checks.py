@@ -24,7 +24,7 @@ REPOSITORY = Path(__file__).resolve().parent.parent
 LOGS = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")) / "checks"
 # A check that hangs has to fail, or nobody sees its output.
 TIMEOUT_SECONDS = 2700
-# With all seeds. Checks that only compute may get no processor for half an hour, until those that wait have ended.
+# With --full. On two cores the slow tests can take 45 minutes, and checks that only compute get no processor meanwhile.
 LONG_TIMEOUT_SECONDS = 7200
 CLEANUP_SECONDS = 60
 LINES_SHOWN = 60
@@ -80,7 +80,7 @@ DEFAULT = [
 ]
 SLOW = ("scripts/pytest.sh", "--numprocesses=2", "--durations=0", "-m", "slow")
 FULL = [
-    # In two parts, so that each ends within its time limit.
+    # In two parts, which run side by side.
     Check("tests/ slow a-i", Lane.WAITS, (*SLOW, "--ignore-glob=tests/test_[!a-i]*")),
     Check("tests/ slow j-z", Lane.WAITS, (*SLOW, "--ignore-glob=tests/test_[a-i]*")),
     step("41-packages", Lane.WAITS),
@@ -179,7 +179,7 @@ class Runner:
         log = LOGS / f"{check.name.strip('/').replace('/', '-').replace(' ', '-')}.log"
         # Not `nice`: a process that wakes up preempts only the idle class at once, and waits for the time slice of any other.
         idle = ("chrt", "--idle", "0") if check.lane is Lane.COMPUTES else ()
-        seconds = LONG_TIMEOUT_SECONDS if idle and "DAOS_ALL_SEEDS" in os.environ else TIMEOUT_SECONDS
+        seconds = LONG_TIMEOUT_SECONDS if "DAOS_ALL_SEEDS" in os.environ else TIMEOUT_SECONDS
         # `timeout` makes the process group, and passes signals on to all of it.
         command = ["timeout", "--verbose", f"--kill-after={CLEANUP_SECONDS}", str(seconds), *idle, *check.command]
         begun = time.monotonic()
