@@ -3,7 +3,6 @@
 
 Needs Debian's python3-matplotlib.
 """
-
 import json
 import sys
 
@@ -17,12 +16,7 @@ for pool in pools:
     pool["repair_of_copies"] = 1 / (pool["engines"] - 1)
 
 PLOTS = [
-    (
-        "Balance: fullest / mean",
-        1.10,
-        "{:.3f}",
-        {"shard_imbalance": "shards on targets", "column_imbalance": "columns on engines"},
-    ),
+    ("Balance: fullest / mean", 1.10, "{:.3f}", {"shard_imbalance": "shards on targets", "column_imbalance": "columns on engines"}),
     ("Moved when the pool grows by a tenth", 0.12, "{:.0%}", {"moved_by_growth": "shards"}),
     (
         "Engines that take part in a repair",
@@ -38,11 +32,7 @@ print("|---" * (len(pools) + 2) + "|")
 figure, plots = pyplot.subplots(1, len(PLOTS), figsize=(14, 3.2), layout="constrained")
 for plot, (title, goal, form, lines) in zip(plots, PLOTS):
     for (key, name), marker in zip(lines.items(), "oxs"):
-        print(
-            f"| {title}, {name} | {form.format(15 if key == 'all_targets_ns' else goal)} |",
-            " | ".join(form.format(pool[key]) for pool in pools),
-            "|",
-        )
+        print(f"| {title}, {name} | {form.format(15 if key == 'all_targets_ns' else goal)} |", " | ".join(form.format(pool[key]) for pool in pools), "|")
         plot.semilogx([pool["targets"] for pool in pools], [pool[key] for pool in pools], marker=marker, label=name)
     plot.axhline(goal, color="grey", linestyle="--", label="goal")
     plot.set(title=title, xlabel="targets")

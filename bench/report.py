@@ -108,10 +108,7 @@ def svg():
         points = [(x(size), y(value)) for size in sizes if (value := cost(case, size))]
         colour = hues[operation]
         yield f'<polyline fill="none" stroke="{colour}" stroke-width="2" stroke-dasharray="{patterns[kind]}" points="{" ".join(f"{a:.1f},{b:.1f}" for a, b in points)}"/>'
-        yield from (
-            f'<circle cx="{a:.1f}" cy="{b:.1f}" r="3" fill="{"white" if kind == "doc" else colour}" stroke="{colour}"/>'
-            for a, b in points
-        )
+        yield from (f'<circle cx="{a:.1f}" cy="{b:.1f}" r="3" fill="{"white" if kind == "doc" else colour}" stroke="{colour}"/>' for a, b in points)
         ends.setdefault(points[-1][0], []).append((points[-1][1], case, colour))
     # Names beside the ends of their lines, one below the other; over other lines they have a white edge.
     for edge, names in ends.items():
@@ -153,21 +150,7 @@ text = [
     # What whoever measured has to say of the machine.
     *((folder / "note").read_text().splitlines() + [""] if (folder / "note").exists() else []),
     *table(
-        [
-            "case",
-            "media",
-            "durable",
-            "bytes",
-            "per s",
-            "p50 µs",
-            "cpu µs",
-            "allocations",
-            "metadata",
-            "peer",
-            "ratio",
-            "goal",
-            "reached",
-        ],
+        ["case", "media", "durable", "bytes", "per s", "p50 µs", "cpu µs", "allocations", "metadata", "peer", "ratio", "goal", "reached"],
         map(measured, rows("rows")),
     ),
     "",

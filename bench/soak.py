@@ -124,9 +124,7 @@ class Worker(threading.Thread):
     def run(self):
         self.soak.insist("fs", "mkdir", "-p", self.home)
         while not self.soak.ending.is_set():
-            work = self.random.choice(
-                [self.put, self.put, self.append, self.move, self.remove, self.compare, self.list, self.log]
-            )
+            work = self.random.choice([self.put, self.put, self.append, self.move, self.remove, self.compare, self.list, self.log])
             work()
         self.list()
         for name in list(self.files):
@@ -223,17 +221,7 @@ def space(soak):
     return [response[key] / (1 << 20) for key in ("memory_bytes_free", "block_bytes_free", "history_bytes")]
 
 
-HEAD = [
-    "seconds",
-    "memory free MiB",
-    "block free MiB",
-    "history MiB",
-    "engine MiB",
-    "descriptors",
-    "commands/s",
-    "median ms",
-    "slowest ms",
-]
+HEAD = ["seconds", "memory free MiB", "block free MiB", "history MiB", "engine MiB", "descriptors", "commands/s", "median ms", "slowest ms"]
 
 
 def sample(soak, begun):
@@ -313,9 +301,7 @@ def main():
             plot(rows, sys.argv[2])
         if code := soak.engine.stop():
             soak.fault(f"the engine ends with {code}")
-        print(
-            f"{soak.done} commands, {soak.killed} of them killed; {soak.engine.kills} kills of the engine; {len(soak.lines)} lines in one log"
-        )
+        print(f"{soak.done} commands, {soak.killed} of them killed; {soak.engine.kills} kills of the engine; {len(soak.lines)} lines in one log")
         for fault in soak.faults[:5]:
             print(f"FAULT: {fault}")
         if soak.faults:

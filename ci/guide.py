@@ -4,7 +4,6 @@
 Blocks of sh and python are taken in their order. One after the line <!-- not run: REASON --> is left out. What stands in a comment
 that begins with <!-- first: is typed, too, and readers do not see it.
 """
-
 import re
 import sys
 
